@@ -14,7 +14,6 @@ mod pending;
 mod picker;
 mod queues;
 mod reachability;
-mod readiness;
 mod rules;
 mod status;
 
@@ -92,6 +91,8 @@ struct Shared {
     /// The report of decision counts that waits to be sent.
     decisions: Mutex<Option<Decisions>>,
     rules: watch::Sender<Option<Arc<KnownRules>>>,
+    /// Cancelled once a ready node has sent its rules.
+    has_current_rules: CancellationToken,
     /// Graceful shutdown: reject new requests and finish the pending ones.
     closing: CancellationToken,
     stop: CancellationToken,
@@ -119,6 +120,7 @@ impl NodeStream {
             notices: broadcast::Sender::new(NOTICES_MAX),
             decisions: Mutex::new(None),
             rules: watch::Sender::new(None),
+            has_current_rules: CancellationToken::new(),
             closing: CancellationToken::new(),
             stop: stop.clone(),
             task: Mutex::new(None),
@@ -143,6 +145,11 @@ impl NodeStream {
         self.shared.rules.subscribe()
     }
 
+    /// Completes once a node that is ready has sent its rules. Others may have missed a change.
+    pub async fn wait_for_current_rules(&self) {
+        self.shared.has_current_rules.cancelled().await;
+    }
+
     /// Sends the node this process's decision counts, without retries. `report` is not called while the previous
     /// report is unsent.
     pub fn report_decisions(&self, report: impl FnOnce() -> Option<Decisions>) {
@@ -157,12 +164,6 @@ impl NodeStream {
     #[must_use]
     pub fn peer(&self) -> Option<Arc<Peer>> {
         self.shared.status.peer()
-    }
-
-    /// Whether [`Self::peer`] has been ready for a second or more, so that [`Self::rules`] are the cluster's current ones.
-    #[must_use]
-    pub fn has_current_rules(&self) -> bool {
-        self.shared.status.has_stayed_ready()
     }
 
     /// How many direct streams to shard leaders are open, besides the one to [`Self::peer`].

@@ -1,11 +1,12 @@
 //! The state behind a sidecar's listeners: the decision engine, with its leases, the rules from its node, and metrics.
 
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use leasehold_client::{Clock, LeaseAuthority, NodeStream, SystemClock, Upstream};
+use leasehold_client::{Clock, KnownRules, LeaseAuthority, NodeStream, SystemClock, Upstream};
 use leasehold_decide::top_keys::key_samples;
 use leasehold_decide::{
     CheckError, CheckOptions, Decider, Engine, Host, Readiness, Region, Reservation, Reserved, ResetTarget,
@@ -18,7 +19,7 @@ use leasehold_model::{BootTime, Nanos, RequestId};
 use leasehold_service::decisions::Reported;
 use leasehold_service::metrics::{Metrics, RuleMeters};
 use leasehold_service::{EventLog, KeyLimitLog, ReadinessGate, TrafficLog};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::startup_rules::{StartupRules, write_cache};
@@ -31,8 +32,6 @@ const DEMANDS_MAX: usize = 256;
 const FIRST_RULES_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the connection is checked meanwhile.
 const STARTUP_POLL: Duration = Duration::from_millis(10);
-/// How often a node with older rules than the cache is checked for having become ready.
-const READINESS_POLL: Duration = Duration::from_millis(250);
 
 type ActiveRules = leasehold_decide::Active<RuleMeters>;
 
@@ -155,23 +154,23 @@ impl SharedState {
         if let Some(startup) = &self.engine.host().startup {
             self.await_first_rules().await;
             // A node that is cut off may have missed a change. If a ready one has older rules, they were restored.
-            let mut changes = self.stream.rules();
-            let has_node_rules = || {
-                rules.borrow().as_ref().is_some_and(|known| {
-                    self.stream.has_current_rules()
-                        || !startup.cached.as_ref().is_some_and(|cached| known.is_older_than(cached))
+            let is_not_behind = |known: &Option<Arc<KnownRules>>| {
+                known.as_ref().is_some_and(|known| {
+                    !startup.cached.as_ref().is_some_and(|cached| known.is_older_than(cached))
                 })
             };
-            if !has_node_rules() {
+            let mut node_rules = pin!(async {
+                tokio::select! {
+                    _ = rules.wait_for(is_not_behind) => {}
+                    () = self.stream.wait_for_current_rules() => {}
+                }
+            });
+            if timeout(Duration::ZERO, node_rules.as_mut()).await.is_err() {
                 let source = if startup.cached.is_some() { "rules.cache" } else { "rules.files" };
                 tracing::warn!(source, "starting without rules from a node");
                 self.activate(&startup.book, startup.region.clone());
-            }
-            while !has_node_rules() {
-                tokio::select! {
-                    () = stop.cancelled() => return,
-                    Ok(()) = changes.changed() => {}
-                    () = sleep(READINESS_POLL) => {}
+                if stop.run_until_cancelled(node_rules).await.is_none() {
+                    return;
                 }
             }
         }

@@ -22,11 +22,13 @@ use std::time::Duration;
 
 use leasehold_decide::TopKeys;
 use leasehold_model::NodeId;
+use leasehold_wire::lease::NOT_READY_HEADER;
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::proto::leasehold::v1::lease_service_server;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::rules::RulesInForce;
@@ -92,9 +94,9 @@ struct Shared<O, L> {
     relay: Relay,
     /// The latest of [`Owners::leaders`].
     leaders: watch::Sender<Vec<Option<NodeId>>>,
-    /// Signalled when the node becomes much slower than its peers. Its sidecars are told once to move to another node
+    /// Signalled when the node becomes much slower than its peers, or is no longer ready. Its sidecars are told once to move to another node
     /// (`GoAway`), and return if they have no other node.
-    became_slow: watch::Sender<()>,
+    became_unfit: watch::Sender<()>,
     rules: Arc<RulesInForce>,
     meters: Arc<SidecarStreamMeters>,
     names: Arc<EdgeNames>,
@@ -123,7 +125,7 @@ impl<O: Owners, L: SubLeaser> LeaseService<O, L> {
             sub_leaser,
             relay: Relay::default(),
             leaders: watch::Sender::default(),
-            became_slow: watch::Sender::default(),
+            became_unfit: watch::Sender::default(),
             rules,
             meters,
             names,
@@ -143,14 +145,15 @@ impl<O: Owners, L: SubLeaser> LeaseService<O, L> {
         }
     }
 
-    /// Tells sidecars of changes of leader until `stop`.
+    /// Tells sidecars of changes of leader, and when to leave, until `stop`.
     pub(crate) async fn announce_leaders(self, stop: CancellationToken) {
-        let mut was_slow = false;
+        let (mut was_slow, mut was_ready) = (false, false);
         while stop.run_until_cancelled(tokio::time::sleep(LEADERS_INTERVAL)).await.is_some() {
-            let is_slow = self.0.owners.is_slow();
-            if !std::mem::replace(&mut was_slow, is_slow) && is_slow {
-                self.0.became_slow.send_replace(());
+            let (is_slow, is_ready) = (self.0.owners.is_slow(), self.0.owners.is_ready());
+            if (is_slow && !was_slow) || (was_ready && !is_ready) {
+                self.0.became_unfit.send_replace(());
             }
+            (was_slow, was_ready) = (is_slow, is_ready);
             let leaders = self.0.owners.leaders();
             if *self.0.leaders.borrow() != leaders {
                 self.0.leaders.send_replace(leaders);
@@ -179,6 +182,10 @@ impl<O: Owners, L: SubLeaser> lease_service_server::LeaseService for LeaseServic
         let allowed_domains = AllowedDomains::of(extensions.get());
         let handshake = Handshake::new(Arc::clone(&self.0), allowed_domains, requests, responses);
         leasehold_task::spawn(handshake.run(permit));
-        Ok(Response::new(ReceiverStream::new(received)))
+        let mut response = Response::new(ReceiverStream::new(received));
+        if !self.0.owners.is_ready() {
+            response.metadata_mut().insert(NOT_READY_HEADER, MetadataValue::from_static("true"));
+        }
+        Ok(response)
     }
 }

@@ -1299,8 +1299,8 @@ pub mod lease_response {
         Rules(super::RuleSet),
         #[prost(message, tag = "3")]
         Answers(super::Answers),
-        /// The node is shutting down: the sidecar connects to another after a delay that it chooses. Pending requests are still
-        /// answered.
+        /// The node is shutting down, slow or no longer ready: the sidecar connects to another after a delay that it chooses.
+        /// Pending requests are still answered.
         #[prost(message, tag = "4")]
         GoAway(super::GoAway),
         /// Best effort. A sidecar that skips them stays within every limit, but may cause or cache needless denials.
@@ -1958,7 +1958,7 @@ pub mod lease_service_client {
         ///
         /// The stream ends with OK after Bye, or when the sidecar has closed its side and has all its responses. INVALID_ARGUMENT
         /// names the invalid field. RESOURCE_EXHAUSTED means more than Welcome.asks_max requests are in flight. UNAVAILABLE means
-        /// try another node.
+        /// try another node. A node that is not ready sets the response header `leasehold-not-ready`, and may have old rules or none.
         pub async fn lease(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::LeaseRequest>,
@@ -2008,7 +2008,7 @@ pub mod lease_service_server {
         ///
         /// The stream ends with OK after Bye, or when the sidecar has closed its side and has all its responses. INVALID_ARGUMENT
         /// names the invalid field. RESOURCE_EXHAUSTED means more than Welcome.asks_max requests are in flight. UNAVAILABLE means
-        /// try another node.
+        /// try another node. A node that is not ready sets the response header `leasehold-not-ready`, and may have old rules or none.
         async fn lease(
             &self,
             request: tonic::Request<tonic::Streaming<super::LeaseRequest>>,

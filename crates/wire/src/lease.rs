@@ -38,6 +38,8 @@ pub const SHARES_LEVEL: u32 = 2;
 pub const DIRECT_LEVEL: u32 = 3;
 /// The first level whose sidecars compute the keys of the regions' copies of a counter, and may send part of a request.
 pub const COPIES_LEVEL: u32 = 4;
+/// A response header of a stream whose node was not ready when it began.
+pub const NOT_READY_HEADER: &str = "leasehold-not-ready";
 /// Ends the bytes of a replicated [`ShareMap`]. No region has this index.
 const REPLICATED: u8 = u8::MAX;
 

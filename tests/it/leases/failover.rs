@@ -124,6 +124,34 @@ async fn a_holder_without_traffic_leaves_a_node_that_is_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_holder_without_traffic_leaves_a_node_that_is_cut_off_later() {
+    let cluster = TestCluster::start(Plan { links: true, ..Plan::of_three(RULES) }).await;
+    let addresses: Vec<_> = cluster
+        .all_clients()
+        .iter()
+        .map(|node| format!("http://{node}").parse().expect("an address"))
+        .collect();
+    let stream = NodeStream::open(StreamConfig {
+        addresses: addresses.clone(),
+        region: None,
+        name: String::new(),
+        credentials: None,
+    });
+    let node =
+        || stream.peer().and_then(|peer| addresses.iter().position(|address| *address == peer.address));
+    let wait_for_node_but = |left| {
+        tokio::task::block_in_place(|| {
+            Deadline::after(FAILOVER_TIMEOUT).poll(|| node().filter(|&node| Some(node) != left))
+        })
+    };
+    let first = wait_for_node_but(None).expect("a connection");
+
+    cluster.links().isolate(&[first]);
+
+    assert!(wait_for_node_but(Some(first)).is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_missed_a_change_does_not_replace_the_rule_cache() {
     let cluster = cluster_with_a_stale_node().await;
     let cache = cluster.folder().join("rules.cache");

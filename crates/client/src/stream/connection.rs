@@ -13,16 +13,14 @@ use leasehold_identity::Name;
 use leasehold_model::{NodeId, RequestId};
 use leasehold_placement::ShareMap;
 use leasehold_wire::lease::{
-    Answer, COPIES_LEVEL, FEATURE_LEVEL, Hello, KeySample, LeaseProtoError, NAME_BYTES_MAX,
-    RESPONSE_BYTES_MAX, RuleSet, StreamRequest, StreamResponse, Welcome,
+    Answer, COPIES_LEVEL, FEATURE_LEVEL, Hello, KeySample, LeaseProtoError, NAME_BYTES_MAX, NOT_READY_HEADER,
+    RuleSet, StreamRequest, StreamResponse, Welcome,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
-use leasehold_wire::proto::leasehold::v1::lease_service_client::LeaseServiceClient;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 use super::Shared;
 use super::address::ConnectFailure;
@@ -31,7 +29,6 @@ use super::failover::{connect_to_next, find_better_node};
 use super::pending::Responder;
 use super::picker::NodePicker;
 use super::queues::StreamChoice;
-use super::readiness::is_ready;
 use super::rules::{AssemblyError, KnownRules, RuleSetAssembler, activate_if_newer};
 use super::status::count;
 
@@ -79,9 +76,9 @@ pub(super) enum Ended {
     Unneeded,
     #[error("the node reaches no owner")]
     NoOwner,
-    #[error("the node is not ready")]
-    NotReady,
-    #[error("the node is shutting down")]
+    #[error("the node was not ready, and one is now")]
+    ReadyNodeFound,
+    #[error("the node is shutting down, slow or not ready")]
     GoAway,
     #[error("a node of the local region answers again")]
     LocalNodeBack,
@@ -172,8 +169,6 @@ pub(super) async fn run(shared: &Arc<Shared>) {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Role {
     Primary,
-    /// As `Primary`, but opens no stream to a node that is not ready, so that it sends no rules.
-    PrimaryIfReady,
     Direct,
 }
 
@@ -190,6 +185,8 @@ pub(super) struct Connection<'a> {
     /// Index into the configured addresses.
     index: usize,
     welcome: Welcome,
+    /// Whether the node was ready at the handshake. When that ends, it sends `GoAway`.
+    pub(super) is_ready: bool,
     /// From the certificate that the node has seen. It decides which domains the node serves.
     identity: Option<Arc<Name>>,
     /// The duration of the handshake.
@@ -199,7 +196,6 @@ pub(super) struct Connection<'a> {
     /// When sampled keys were last reported.
     samples_sent_at: Instant,
     sent_at: Instant,
-    channel: Channel,
     requests: mpsc::Sender<proto::LeaseRequest>,
     responses: Streaming<proto::LeaseResponse>,
     /// A rule set that is still arriving.
@@ -222,19 +218,15 @@ pub(super) async fn handshake(
 async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Connection<'_>, Ended> {
     let (begun, identity) = (Instant::now(), shared.identity());
     let address = &shared.config.addresses[index];
-    let channel = address.channel(shared.config.credentials.as_ref()).await?;
-    if matches!(role, Role::PrimaryIfReady) && is_ready(&channel).await != Some(true) {
-        return Err(Ended::NotReady);
-    }
-    let mut client = LeaseServiceClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+    let mut client = address.connect(shared.config.credentials.as_ref()).await?;
     let (requests, sent) = mpsc::channel(MESSAGES_WAITING_MAX);
     let hello = match role {
-        Role::Primary | Role::PrimaryIfReady => StreamRequest::Hello(hello(shared)),
+        Role::Primary => StreamRequest::Hello(hello(shared)),
         Role::Direct => StreamRequest::DirectHello(hello(shared)),
     };
     // The channel is empty, so this cannot fail.
     let _ = requests.try_send(hello.into());
-    let mut responses = client.lease(ReceiverStream::new(sent)).await?.into_inner();
+    let (headers, mut responses, _) = client.lease(ReceiverStream::new(sent)).await?.into_parts();
     let first = responses.message().await?.ok_or(Ended::ClosedByNode)?;
     let StreamResponse::Welcome(welcome) = first.try_into()? else { return Err(Ended::NoWelcome) };
     if welcome.feature_level > FEATURE_LEVEL {
@@ -246,12 +238,12 @@ async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Conne
         shared,
         index,
         welcome,
+        is_ready: !headers.contains_key(NOT_READY_HEADER),
         identity,
         took,
         asks_max,
         samples_sent_at: begun,
         sent_at: begun,
-        channel,
         requests,
         responses,
         share_map: None,
@@ -272,7 +264,7 @@ impl<'a> Connection<'a> {
     /// Serves the primary stream until it ends. If a better node is found first, returns the connection to that too.
     async fn serve_primary(mut self, picker: &mut NodePicker) -> (Ended, Option<Self>) {
         self.record_connected(picker.is_remote());
-        let (shared, node, channel) = (self.shared, self.node(), self.channel.clone());
+        let (shared, node, is_ready) = (self.shared, self.node(), self.is_ready);
         // Each node has its own view of the leaders, and older versions send none.
         shared.pending.lock().queues.set_leaders(Vec::new());
         let (next, reason) = tokio::select! {
@@ -280,7 +272,7 @@ impl<'a> Connection<'a> {
                 let Err(ended) = served;
                 return (ended, None);
             }
-            found = find_better_node(shared, picker, node, &channel) => found,
+            found = find_better_node(shared, picker, node, is_ready) => found,
         };
         if matches!(reason, Ended::Silent(_)) {
             return (reason, Some(next));
@@ -486,7 +478,7 @@ impl Connection<'_> {
 
     /// Parses and activates rules on a blocking thread, because parsing is slow.
     fn activate_rules(&self, set: RuleSet) {
-        let shared = Arc::clone(self.shared);
+        let (shared, is_ready) = (Arc::clone(self.shared), self.is_ready);
         let (region, share_map, identity) =
             (self.welcome.region.clone(), self.share_map.clone(), self.identity.clone());
         tokio::task::spawn_blocking(move || match KnownRules::read(&set, &region) {
@@ -495,6 +487,9 @@ impl Connection<'_> {
             Ok(known) => {
                 if activate_if_newer(&shared.rules, known.with_shares(share_map).sent_to(identity)) {
                     tracing::info!(version = %set.version, "the node's rules are in force");
+                }
+                if is_ready {
+                    shared.has_current_rules.cancel();
                 }
             }
             Err(errors) => {

@@ -12,19 +12,19 @@ use leasehold_model::NodeId;
 use leasehold_task::Staggered;
 use leasehold_wire::lease::COPIES_LEVEL;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
 
 use super::Shared;
 use super::backoff::jitter;
 use super::connection::{Connection, Ended, Role, SILENCE_MAX, handshake};
 use super::picker::NodePicker;
-use super::readiness::is_ready;
 
 /// How often to probe the local region while connected to another. All holders return within this time after it
 /// recovers.
 const LOCAL_PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the node is asked whether it is ready and, while it is not, one alternative.
+/// While its node is not ready, a holder probes one address this often.
 const READINESS_PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// Probes before the first pause. One address may lead to several nodes.
+const QUICK_PROBES_MIN: usize = 3;
 /// For a handshake with an alternative. A load balancer may choose the silent node again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long an unanswered attempt to connect delays the next. A unit test's scripted node expects one stream at a time.
@@ -71,24 +71,21 @@ pub(super) async fn find_better_node<'a>(
     shared: &'a Arc<Shared>,
     picker: &mut NodePicker,
     current: NodeId,
-    channel: &Channel,
+    is_ready: bool,
 ) -> (Connection<'a>, Ended) {
+    let (alternatives, is_remote) = (picker.alternatives(rand::random()), picker.is_remote());
+    let is_as_near = |other: &Connection<'_>| {
+        is_remote || shared.config.region.as_deref().is_none_or(|own| own == other.region())
+    };
+    let is_acceptable = |other: &Connection<'_>| other.node() != current && is_as_near(other);
     // An older node would stop sending notices on this stream if the search reached it again.
     let may_search = shared.status.peer().is_some_and(|peer| peer.feature_level >= COPIES_LEVEL);
-    let alternatives = if may_search { picker.alternatives(rand::random()) } else { Vec::new() };
-    let is_remote = picker.is_remote();
-    let is_acceptable = |other: &Connection<'_>| {
-        other.node() != current
-            && (is_remote || shared.config.region.as_deref().is_none_or(|own| own == other.region()))
-    };
     tokio::select! {
         local = find_local_node(shared, picker) => (local, Ended::LocalNodeBack),
-        other = replace_silent_node(shared, &alternatives, is_acceptable) => {
+        other = replace_silent_node(shared, &alternatives, is_acceptable), if may_search => {
             (other, Ended::Silent(SILENCE_MAX))
         }
-        other = replace_unready_node(shared, channel, &alternatives, is_acceptable) => {
-            (other, Ended::NotReady)
-        }
+        ready = find_ready_node(shared, &alternatives, is_as_near), if !is_ready => (ready, Ended::ReadyNodeFound),
     }
 }
 
@@ -131,31 +128,24 @@ async fn replace_silent_node<'a>(
     }
 }
 
-/// Probes the node behind `channel`, and returns a connection to a ready alternative once that node is not ready.
-async fn replace_unready_node<'a>(
+/// A node that is cut off from its cluster still serves a stream, but has old rules or none. The result may be the current node.
+async fn find_ready_node<'a>(
     shared: &'a Arc<Shared>,
-    channel: &Channel,
     alternatives: &[usize],
-    is_acceptable: impl Fn(&Connection<'_>) -> bool,
+    is_as_near: impl Fn(&Connection<'_>) -> bool,
 ) -> Connection<'a> {
-    let mut attempts: usize = 0;
-    loop {
-        let is_unready = is_ready(channel).await == Some(false);
-        shared.status.record_probe(!is_unready);
-        if !is_unready {
-            attempts = 0;
-        } else if let Some(turn) = attempts.checked_rem(alternatives.len()) {
-            attempts += 1;
-            if let Ok(other) = handshake(shared, alternatives[turn], Role::PrimaryIfReady).await
-                && is_acceptable(&other)
-            {
-                return other;
-            }
-            // Only the first pass is quick, because in an outage every holder searches.
-            if attempts < alternatives.len() {
-                continue;
-            }
+    let is_acceptable = |other: &Connection<'_>| other.is_ready && is_as_near(other);
+    for (attempts, &index) in (1..).zip(alternatives.iter().cycle()) {
+        // In an outage every holder searches. So it probes with a direct stream, which gets no rules, and only its first pass is quick.
+        if handshake(shared, index, Role::Direct).await.is_ok_and(|probe| is_acceptable(&probe))
+            && let Ok(other) = handshake(shared, index, Role::Primary).await
+            && is_acceptable(&other)
+        {
+            return other;
         }
-        sleep(jitter(READINESS_PROBE_INTERVAL, rand::random())).await;
+        if attempts >= alternatives.len().max(QUICK_PROBES_MIN) {
+            sleep(jitter(READINESS_PROBE_INTERVAL, rand::random())).await;
+        }
     }
+    std::future::pending().await
 }

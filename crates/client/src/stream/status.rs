@@ -63,11 +63,7 @@ pub(super) struct ConnectionStatus {
 
 #[derive(Debug)]
 enum State {
-    Connected {
-        peer: Arc<Peer>,
-        /// How many probes in a row have not found it unready.
-        passed_probes: u32,
-    },
+    Connected(Arc<Peer>),
     Disconnected {
         since: Instant,
         /// Failed attempts since the disconnect.
@@ -87,25 +83,14 @@ impl ConnectionStatus {
         count(&self.meters.connections, 1);
         let Welcome { feature_level, node, node_name, region, asks_max: _ } = welcome;
         let peer = Peer { address: address.clone(), node, name: node_name, region, feature_level };
-        *self.state.lock() = State::Connected { peer: Arc::new(peer), passed_probes: 0 };
-    }
-
-    pub(super) fn record_probe(&self, has_passed: bool) {
-        if let State::Connected { passed_probes, .. } = &mut *self.state.lock() {
-            *passed_probes = if has_passed { passed_probes.saturating_add(1) } else { 0 };
-        }
-    }
-
-    /// The first probe can overtake the node's rules.
-    pub(super) fn has_stayed_ready(&self) -> bool {
-        matches!(*self.state.lock(), State::Connected { passed_probes: 2.., .. })
+        *self.state.lock() = State::Connected(Arc::new(peer));
     }
 
     /// Records a lost connection or a failed attempt.
     pub(super) fn disconnected(&self, why: &str) {
         let mut state = self.state.lock();
         let next = match &*state {
-            State::Connected { .. } => {
+            State::Connected(_) => {
                 State::Disconnected { since: Instant::now(), failures: 0, why: why.into() }
             }
             State::Disconnected { since, failures, .. } => {
@@ -119,7 +104,7 @@ impl ConnectionStatus {
     /// Rate limits warnings: one for the first failure at each address, then one in [`WARNS_EVERY`].
     pub(super) fn should_warn(&self) -> bool {
         match &*self.state.lock() {
-            State::Connected { .. } | State::Disconnected { failures: 0, .. } => false,
+            State::Connected(_) | State::Disconnected { failures: 0, .. } => false,
             State::Disconnected { failures, .. } => {
                 *failures <= self.addresses || failures.is_multiple_of(WARNS_EVERY)
             }
@@ -128,7 +113,7 @@ impl ConnectionStatus {
 
     pub(super) fn peer(&self) -> Option<Arc<Peer>> {
         match &*self.state.lock() {
-            State::Connected { peer, .. } => Some(Arc::clone(peer)),
+            State::Connected(peer) => Some(Arc::clone(peer)),
             State::Disconnected { .. } => None,
         }
     }
@@ -136,7 +121,7 @@ impl ConnectionStatus {
     /// `Some` once every address has failed, or after [`UNAVAILABLE_AFTER`] without a connection.
     pub(super) fn away(&self, now: Instant) -> Option<UpstreamUnavailable> {
         match &*self.state.lock() {
-            State::Connected { .. } => None,
+            State::Connected(_) => None,
             State::Disconnected { since, failures, why } => {
                 let is_away = *failures >= self.addresses || now.duration_since(*since) >= UNAVAILABLE_AFTER;
                 is_away.then(|| UpstreamUnavailable { since: *since, why: Arc::clone(why) })

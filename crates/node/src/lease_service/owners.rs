@@ -28,6 +28,11 @@ pub(crate) trait Owners: Send + Sync + 'static {
         false
     }
 
+    /// Whether this node takes part in its cluster. If not, it may have old rules or none.
+    fn is_ready(&self) -> bool {
+        true
+    }
+
     /// The reply to a sidecar's check of one counter, if that needs no waiting. `None`: nothing was charged.
     fn check_locally(&self, _: &LimitSpec, _: Demand, _: RequestId) -> Option<Reply> {
         None
@@ -94,6 +99,10 @@ impl Owners for LocalAuthority {
 impl Owners for ClusterAuthority {
     fn is_slow(&self) -> bool {
         self.cluster().has_alarm(leasehold_cluster::Alarm::Slow)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.cluster().health().is_ok()
     }
 
     fn home_shards(&self) -> HomeShards {

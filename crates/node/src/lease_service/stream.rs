@@ -126,8 +126,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
     pub(super) async fn run(&mut self, requests: &mut Requests, responses: &Responses) -> Result<(), Status> {
         let (draining, is_primary) = (self.shared.draining.clone(), self.role == Role::Primary);
         let (mut rules, mut leaders) = (self.shared.rules.changes(), self.shared.leaders.subscribe());
-        // Fires when this node becomes much slower than its peers.
-        let mut became_slow = self.shared.became_slow.subscribe();
+        let mut became_unfit = self.shared.became_unfit.subscribe();
         rules.mark_changed();
         if !leaders.borrow().is_empty() {
             leaders.mark_changed();
@@ -166,7 +165,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
                     self.rules_due = is_primary;
                 }
                 Ok(()) = leaders.changed(), if takes_leaders => self.leaders = Some(leaders.borrow().clone()),
-                Ok(()) = became_slow.changed(), if is_primary => self.go_away = true,
+                Ok(()) = became_unfit.changed(), if is_primary => self.go_away = true,
                 () = draining.cancelled(), if drain_deadline.is_none() => {
                     self.go_away = true;
                     self.drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
