@@ -94,9 +94,11 @@ struct Shared<O, L> {
     relay: Relay,
     /// The latest of [`Owners::leaders`].
     leaders: watch::Sender<Vec<Option<NodeId>>>,
-    /// Signalled when the node becomes much slower than its peers, or is no longer ready. Its sidecars are told once to move to another node
+    /// Signalled when the node becomes much slower than its peers. Its sidecars are told once to move to another node
     /// (`GoAway`), and return if they have no other node.
-    became_unfit: watch::Sender<()>,
+    became_slow: watch::Sender<()>,
+    /// Signalled when the node is no longer ready. Its sidecars then look for one that is.
+    became_unready: watch::Sender<()>,
     rules: Arc<RulesInForce>,
     meters: Arc<SidecarStreamMeters>,
     names: Arc<EdgeNames>,
@@ -125,7 +127,8 @@ impl<O: Owners, L: SubLeaser> LeaseService<O, L> {
             sub_leaser,
             relay: Relay::default(),
             leaders: watch::Sender::default(),
-            became_unfit: watch::Sender::default(),
+            became_slow: watch::Sender::default(),
+            became_unready: watch::Sender::default(),
             rules,
             meters,
             names,
@@ -150,8 +153,11 @@ impl<O: Owners, L: SubLeaser> LeaseService<O, L> {
         let (mut was_slow, mut was_ready) = (false, false);
         while stop.run_until_cancelled(tokio::time::sleep(LEADERS_INTERVAL)).await.is_some() {
             let (is_slow, is_ready) = (self.0.owners.is_slow(), self.0.owners.is_ready());
-            if (is_slow && !was_slow) || (was_ready && !is_ready) {
-                self.0.became_unfit.send_replace(());
+            if is_slow && !was_slow {
+                self.0.became_slow.send_replace(());
+            }
+            if was_ready && !is_ready {
+                self.0.became_unready.send_replace(());
             }
             (was_slow, was_ready) = (is_slow, is_ready);
             let leaders = self.0.owners.leaders();

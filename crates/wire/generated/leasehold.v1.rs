@@ -1292,6 +1292,7 @@ pub struct LeaseResponse {
 pub mod lease_response {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Message {
+        /// From feature level 4, a repeated Welcome says that the node is not ready. It goes on serving the stream.
         #[prost(message, tag = "1")]
         Welcome(super::Welcome),
         /// The active rules. Sent after Welcome as soon as the node has them, and whenever they change.
@@ -1299,8 +1300,8 @@ pub mod lease_response {
         Rules(super::RuleSet),
         #[prost(message, tag = "3")]
         Answers(super::Answers),
-        /// The node is shutting down, slow or no longer ready: the sidecar connects to another after a delay that it chooses.
-        /// Pending requests are still answered.
+        /// The node is shutting down: the sidecar connects to another after a delay that it chooses. Pending requests are still
+        /// answered.
         #[prost(message, tag = "4")]
         GoAway(super::GoAway),
         /// Best effort. A sidecar that skips them stays within every limit, but may cause or cache needless denials.

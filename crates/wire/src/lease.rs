@@ -87,7 +87,7 @@ pub enum StreamRequest {
 /// A message from a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamResponse {
-    /// Completes the handshake.
+    /// Completes the handshake. From [`COPIES_LEVEL`], another one says that the node is not ready.
     Welcome(Welcome),
     /// A rule set, or a part of one.
     Rules(RuleSet),

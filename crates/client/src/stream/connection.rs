@@ -20,6 +20,7 @@ use leasehold_wire::proto::leasehold::v1 as proto;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 use super::Shared;
@@ -44,6 +45,8 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_millis(200);
 const DIRECT_IDLE_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for outstanding responses when either side shuts down.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same at a node that is not ready, and may answer only at a request's deadline. New requests wait meanwhile.
+const UNREADY_DRAIN_TIMEOUT: Duration = Duration::from_millis(10);
 /// The minimum interval between reports of sampled keys.
 const SAMPLE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The outgoing message buffer. It is small so that requests form large batches when the connection is busy.
@@ -78,7 +81,7 @@ pub(super) enum Ended {
     NoOwner,
     #[error("the node was not ready, and one is now")]
     ReadyNodeFound,
-    #[error("the node is shutting down, slow or not ready")]
+    #[error("the node is shutting down")]
     GoAway,
     #[error("a node of the local region answers again")]
     LocalNodeBack,
@@ -185,8 +188,8 @@ pub(super) struct Connection<'a> {
     /// Index into the configured addresses.
     index: usize,
     welcome: Welcome,
-    /// Whether the node was ready at the handshake. When that ends, it sends `GoAway`.
-    pub(super) is_ready: bool,
+    /// Cancelled once the node has said that it is not ready. Only a new stream shows that it is again.
+    not_ready: CancellationToken,
     /// From the certificate that the node has seen. It decides which domains the node serves.
     identity: Option<Arc<Name>>,
     /// The duration of the handshake.
@@ -232,13 +235,17 @@ async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Conne
     if welcome.feature_level > FEATURE_LEVEL {
         return Err(Ended::UnofferedLevel(welcome.feature_level));
     }
+    let not_ready = CancellationToken::new();
+    if headers.contains_key(NOT_READY_HEADER) {
+        not_ready.cancel();
+    }
     let asks_max = usize::try_from(welcome.asks_max).unwrap_or(usize::MAX).min(IN_FLIGHT_MAX);
     let (took, assembler) = (begun.elapsed(), RuleSetAssembler::default());
     Ok(Connection {
         shared,
         index,
         welcome,
-        is_ready: !headers.contains_key(NOT_READY_HEADER),
+        not_ready,
         identity,
         took,
         asks_max,
@@ -264,7 +271,7 @@ impl<'a> Connection<'a> {
     /// Serves the primary stream until it ends. If a better node is found first, returns the connection to that too.
     async fn serve_primary(mut self, picker: &mut NodePicker) -> (Ended, Option<Self>) {
         self.record_connected(picker.is_remote());
-        let (shared, node, is_ready) = (self.shared, self.node(), self.is_ready);
+        let (shared, node, not_ready) = (self.shared, self.node(), self.not_ready.clone());
         // Each node has its own view of the leaders, and older versions send none.
         shared.pending.lock().queues.set_leaders(Vec::new());
         let (next, reason) = tokio::select! {
@@ -272,12 +279,14 @@ impl<'a> Connection<'a> {
                 let Err(ended) = served;
                 return (ended, None);
             }
-            found = find_better_node(shared, picker, node, is_ready) => found,
+            found = Box::pin(find_better_node(shared, picker, node, &not_ready)) => found,
         };
         if matches!(reason, Ended::Silent(_)) {
             return (reason, Some(next));
         }
-        self.draining.get_or_insert((Instant::now() + DRAIN_TIMEOUT, reason));
+        let within =
+            if matches!(reason, Ended::ReadyNodeFound) { UNREADY_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
+        self.draining.get_or_insert((Instant::now() + within, reason));
         let Err(ended) = self.serve(StreamChoice::Primary).await;
         (ended, Some(next))
     }
@@ -299,6 +308,10 @@ impl<'a> Connection<'a> {
 impl Connection<'_> {
     pub(super) const fn node(&self) -> NodeId {
         self.welcome.node
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        !self.not_ready.is_cancelled()
     }
 
     pub(super) fn region(&self) -> &str {
@@ -432,8 +445,9 @@ impl Connection<'_> {
             StreamResponse::GoAway => {
                 self.draining.get_or_insert((Instant::now() + DRAIN_TIMEOUT, Ended::GoAway));
             }
-            // A second welcome changes nothing. `Later` is a message that only a later version knows.
-            StreamResponse::Welcome(_) | StreamResponse::Later => {}
+            StreamResponse::Welcome(_) => self.not_ready.cancel(),
+            // A message that only a later version knows.
+            StreamResponse::Later => {}
         }
         Ok(())
     }
@@ -478,7 +492,7 @@ impl Connection<'_> {
 
     /// Parses and activates rules on a blocking thread, because parsing is slow.
     fn activate_rules(&self, set: RuleSet) {
-        let (shared, is_ready) = (Arc::clone(self.shared), self.is_ready);
+        let (shared, is_ready) = (Arc::clone(self.shared), self.is_ready());
         let (region, share_map, identity) =
             (self.welcome.region.clone(), self.share_map.clone(), self.identity.clone());
         tokio::task::spawn_blocking(move || match KnownRules::read(&set, &region) {

@@ -8,10 +8,12 @@ use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use leasehold_model::NodeId;
 use leasehold_task::Staggered;
 use leasehold_wire::lease::COPIES_LEVEL;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::Shared;
 use super::backoff::jitter;
@@ -71,7 +73,7 @@ pub(super) async fn find_better_node<'a>(
     shared: &'a Arc<Shared>,
     picker: &mut NodePicker,
     current: NodeId,
-    is_ready: bool,
+    not_ready: &CancellationToken,
 ) -> (Connection<'a>, Ended) {
     let (alternatives, is_remote) = (picker.alternatives(rand::random()), picker.is_remote());
     let is_as_near = |other: &Connection<'_>| {
@@ -85,7 +87,9 @@ pub(super) async fn find_better_node<'a>(
         other = replace_silent_node(shared, &alternatives, is_acceptable), if may_search => {
             (other, Ended::Silent(SILENCE_MAX))
         }
-        ready = find_ready_node(shared, &alternatives, is_as_near), if !is_ready => (ready, Ended::ReadyNodeFound),
+        ready = not_ready.cancelled().then(|()| find_ready_node(shared, &alternatives, is_as_near)) => {
+            (ready, Ended::ReadyNodeFound)
+        }
     }
 }
 
@@ -134,7 +138,7 @@ async fn find_ready_node<'a>(
     alternatives: &[usize],
     is_as_near: impl Fn(&Connection<'_>) -> bool,
 ) -> Connection<'a> {
-    let is_acceptable = |other: &Connection<'_>| other.is_ready && is_as_near(other);
+    let is_acceptable = |other: &Connection<'_>| other.is_ready() && is_as_near(other);
     for (attempts, &index) in (1..).zip(alternatives.iter().cycle()) {
         // In an outage every holder searches. So it probes with a direct stream, which gets no rules, and only its first pass is quick.
         if handshake(shared, index, Role::Direct).await.is_ok_and(|probe| is_acceptable(&probe))

@@ -83,7 +83,7 @@ impl<O: Owners, L: SubLeaser> Handshake<O, L> {
     async fn welcome_and_run(&mut self, hello: &Hello, role: Role) -> Result<(), Status> {
         let Hello { name, version, feature_level: level, .. } = hello;
         tracing::debug!(name, version, level, ?role, "sidecar connected");
-        let welcome = StreamResponse::Welcome(welcome(&self.shared.node_info, hello));
+        let welcome = StreamResponse::Welcome(welcome(&self.shared.node_info, *level));
         if self.responses.send(Ok(welcome.into())).await.is_err() {
             return Ok(());
         }
@@ -97,9 +97,9 @@ impl<O: Owners, L: SubLeaser> Handshake<O, L> {
     }
 }
 
-fn welcome(node_info: &NodeInfo, hello: &Hello) -> Welcome {
+pub(super) fn welcome(node_info: &NodeInfo, sidecar_level: u32) -> Welcome {
     Welcome {
-        feature_level: hello.feature_level.min(FEATURE_LEVEL),
+        feature_level: sidecar_level.min(FEATURE_LEVEL),
         node: node_info.id(),
         node_name: node_info.name.clone(),
         region: node_info.region.clone(),

@@ -30,6 +30,7 @@ use tracing::Instrument as _;
 use crate::clock;
 
 use super::allowed_domains::AllowedDomains;
+use super::handshake::welcome;
 use super::plan::{Planner, SettledSessions, Work, as_single_counter_check};
 use super::redirector::Redirector;
 use super::relay::NOTICES_MAX;
@@ -87,6 +88,8 @@ pub(super) struct SidecarStream<O, L> {
     rules_due: bool,
     /// A `GoAway`, which tells the sidecar to move to another node, is waiting to be written.
     go_away: bool,
+    /// A second `Welcome`, which says that this node is not ready, is waiting to be written.
+    not_ready_due: bool,
     /// The sidecar will send no more requests.
     requests_ended: bool,
     /// During shutdown, when the stream is closed at the latest.
@@ -117,6 +120,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
             rules: None,
             rules_due: false,
             go_away: false,
+            not_ready_due: false,
             requests_ended: false,
             drain_deadline: None,
         }
@@ -126,7 +130,12 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
     pub(super) async fn run(&mut self, requests: &mut Requests, responses: &Responses) -> Result<(), Status> {
         let (draining, is_primary) = (self.shared.draining.clone(), self.role == Role::Primary);
         let (mut rules, mut leaders) = (self.shared.rules.changes(), self.shared.leaders.subscribe());
-        let mut became_unfit = self.shared.became_unfit.subscribe();
+        // Fires when this node becomes much slower than its peers.
+        let mut became_slow = self.shared.became_slow.subscribe();
+        let mut became_unready = self.shared.became_unready.subscribe();
+        let takes_readiness = is_primary && self.level >= COPIES_LEVEL;
+        // It may have changed since the stream's headers were sent.
+        self.not_ready_due = takes_readiness && !self.shared.owners.is_ready();
         rules.mark_changed();
         if !leaders.borrow().is_empty() {
             leaders.mark_changed();
@@ -165,7 +174,8 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
                     self.rules_due = is_primary;
                 }
                 Ok(()) = leaders.changed(), if takes_leaders => self.leaders = Some(leaders.borrow().clone()),
-                Ok(()) = became_unfit.changed(), if is_primary => self.go_away = true,
+                Ok(()) = became_slow.changed(), if is_primary => self.go_away = true,
+                Ok(()) = became_unready.changed(), if takes_readiness => self.not_ready_due = true,
                 () = draining.cancelled(), if drain_deadline.is_none() => {
                     self.go_away = true;
                     self.drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
@@ -331,6 +341,7 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         !self.notices.is_empty()
             || !self.answers.is_empty()
             || self.go_away
+            || self.not_ready_due
             || self.leaders.is_some()
             || self.rules_due
             || self.rules.is_some()
@@ -346,6 +357,9 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         }
         if std::mem::take(&mut self.go_away) {
             return Some(StreamResponse::GoAway);
+        }
+        if std::mem::take(&mut self.not_ready_due) {
+            return Some(StreamResponse::Welcome(welcome(&self.shared.node_info, self.level)));
         }
         if let Some(leaders) = self.leaders.take() {
             return Some(StreamResponse::ShardLeaders(leaders));

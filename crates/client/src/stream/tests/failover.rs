@@ -88,3 +88,20 @@ async fn a_late_admission_is_rolled_back_unless_it_failed_open_or_may_be_retried
         }
     }
 }
+
+#[tokio::test]
+async fn a_node_that_is_not_ready_serves_until_another_is_found_and_its_slow_requests_follow() {
+    let Fixture { mut node, mut server, mut wallet, stream: _stream, .. } = connect().await;
+    server.send(welcome(FEATURE_LEVEL, 8)).await;
+    let mut probe = with_timeout(node.streams.recv()).await.unwrap();
+    assert!(matches!(probe.receive().await, StreamRequest::DirectHello(_)));
+    wallet.ask([1]);
+    let slow = server.receive_asks().await.asks[0].tag;
+
+    probe.send(welcome(FEATURE_LEVEL, 8)).await;
+    let mut other = accept_as(&mut node, NodeId(2)).await.0;
+
+    assert_eq!(other.receive_asks().await.asks[0].tag, slow);
+    other.grant(slow, 5).await;
+    assert_eq!(wallet.granted().await, (1, 5));
+}
