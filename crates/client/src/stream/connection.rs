@@ -98,9 +98,12 @@ impl From<tonic::Status> for Ended {
 }
 
 impl Ended {
-    /// Whether reconnecting to the same node may work, so that there is no reason to leave its region.
+    /// Whether the same address may work again, perhaps for another node, so that there is no reason to leave its region.
     const fn is_transient(&self) -> bool {
-        matches!(self, Self::ClosedByNode | Self::Status(_) | Self::NoOwner | Self::NewIdentity)
+        matches!(
+            self,
+            Self::ClosedByNode | Self::Status(_) | Self::NoOwner | Self::NewIdentity | Self::GoAway
+        )
     }
 }
 
@@ -125,6 +128,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
     let mut next: Option<Connection<'_>> = None;
     // A node that was just left because it reaches no owner. It would answer a handshake first.
     let mut without_owner = None;
+    let mut got_go_away = false;
     loop {
         let (index, connected) = match next.take() {
             Some(connection) => (connection.index, Ok(connection)),
@@ -161,8 +165,9 @@ pub(super) async fn run(shared: &Arc<Shared>) {
         if shared.closing.is_cancelled() && shared.pending.lock().open_count() == 0 {
             return;
         }
-        // A planned stop must not cost checks their deadline. The node that stops refuses a second connection, so this cannot spin.
-        if next.is_none() && !matches!(ended, Ended::GoAway | Ended::NewIdentity) {
+        // A planned stop must not cost checks their deadline, even if the next attempt reaches that node again. It refuses, so this cannot spin.
+        let followed_go_away = std::mem::replace(&mut got_go_away, matches!(ended, Ended::GoAway));
+        if next.is_none() && !got_go_away && !followed_go_away && !matches!(ended, Ended::NewIdentity) {
             sleep(backoff.next(rand::random())).await;
         }
     }

@@ -105,3 +105,17 @@ async fn a_node_that_is_not_ready_serves_until_another_is_found_and_its_slow_req
     other.grant(slow, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
 }
+
+#[tokio::test]
+async fn a_load_balancer_whose_node_stops_is_tried_again_before_another_region() {
+    let (mut balancer, far) = (ScriptedNode::start().await, ScriptedNode::start().await);
+    let stream = connect_from_region(Some("eu"), &[&balancer, &far]);
+    let _far = far.handshake_only("us");
+    let stopping = accept_as(&mut balancer, NodeId(1)).await.0;
+
+    stopping.send(StreamResponse::GoAway).await;
+    let _next = accept_as(&mut balancer, NodeId(2)).await;
+
+    eventually(|| stream.peer().is_some_and(|peer| peer.node == NodeId(2))).await;
+    assert_eq!(stream.counts().connections, 2);
+}
