@@ -81,7 +81,7 @@ pub(super) enum Ended {
     NoOwner,
     #[error("the node was not ready, and one is now")]
     ReadyNodeFound,
-    #[error("the node is shutting down")]
+    #[error("the node is shutting down, or slow")]
     GoAway,
     #[error("a node of the local region answers again")]
     LocalNodeBack,

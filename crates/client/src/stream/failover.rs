@@ -23,6 +23,8 @@ use super::picker::NodePicker;
 /// How often to probe the local region while connected to another. All holders return within this time after it
 /// recovers.
 const LOCAL_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause doubles from this. The local address may have failed only because a load balancer chose a node that stops.
+const FIRST_LOCAL_PROBE_AFTER: Duration = Duration::from_millis(100);
 /// While its node is not ready, a holder probes one address this often.
 const READINESS_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Probes before the first pause. One address may lead to several nodes.
@@ -95,8 +97,10 @@ pub(super) async fn find_better_node<'a>(
 
 /// While connected to another region, probes until a local node answers. Never completes if the current node is local.
 async fn find_local_node<'a>(shared: &'a Arc<Shared>, picker: &mut NodePicker) -> Connection<'a> {
+    let mut pause = FIRST_LOCAL_PROBE_AFTER;
     loop {
-        sleep(jitter(LOCAL_PROBE_INTERVAL, rand::random())).await;
+        sleep(jitter(pause, rand::random())).await;
+        pause = LOCAL_PROBE_INTERVAL.min(pause * 2);
         for index in picker.local_candidates(rand::random()) {
             match handshake(shared, index, Role::Primary).await {
                 Ok(connection) if picker.is_local(index, connection.region()) => return connection,

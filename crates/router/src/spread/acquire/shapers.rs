@@ -18,8 +18,7 @@ use crate::{Host, Time};
 const ORDERED_SHAPER_REQUEST_TIME: Nanos = Nanos::from_millis(20);
 /// Legal callers wait for each other only if their requests take longer than this.
 const FLIGHT_TIME: Nanos = Nanos::from_millis(200);
-
-/// Bounds the search for a free lane. A burst that overfills a larger shaper lasts long enough to meet its refusals.
+/// Bounds the search for a free lane. Requests under a shaper with more room do not wait.
 const LANES_MAX: u64 = 64;
 
 /// What the preview of a part shows, worst first.
