@@ -1,13 +1,13 @@
 //! A sidecar fails over to another node while the cluster has a quorum (P5).
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
 use leasehold_client::NodeStream;
-use leasehold_client::stream::StreamConfig;
+use leasehold_client::stream::{Address, StreamConfig};
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::load::Answer;
 use leasehold_tests::{Deadline, TestEdge, TestNode};
@@ -24,6 +24,11 @@ limits:
 
 /// Failover takes two seconds; the rest is a margin for a busy machine.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
+
+fn open_stream(nodes: &[SocketAddr]) -> NodeStream {
+    let addresses = nodes.iter().map(|node| Address::Tcp(node.to_string())).collect();
+    NodeStream::open(StreamConfig { addresses, region: None, name: String::new(), credentials: None })
+}
 
 /// Injects a permanent fault into the sidecar's node, and returns the time until a check of an unleased key is
 /// admitted.
@@ -67,17 +72,10 @@ async fn a_new_connection_does_not_wait_for_a_silent_node_to_time_out() {
     let node = TestNode::start(RULES);
     // The kernel accepts its connections, as it does for a frozen process.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let addresses = [silent.local_addr().expect("an address"), node.clients]
-        .map(|address| format!("http://{address}").parse().expect("an address"));
+    let addresses = [silent.local_addr().expect("an address"), node.clients];
     // Each picks its first address at random. A failure would be the silent one's timeout.
-    for number in 0..8 {
-        let name = number.to_string();
-        let stream = NodeStream::open(StreamConfig {
-            addresses: addresses.to_vec(),
-            region: None,
-            name,
-            credentials: None,
-        });
+    for _ in 0..8 {
+        let stream = open_stream(&addresses);
         let mut rules = stream.rules();
         tokio::time::timeout(FAILOVER_TIMEOUT, rules.wait_for(Option::is_some))
             .await
@@ -109,12 +107,9 @@ async fn enforces_new_rule(edge: &TestEdge) -> bool {
 async fn a_holder_without_traffic_leaves_a_node_that_is_not_ready() {
     let cluster = cluster_with_a_stale_node().await;
     // Each picks its first address at random.
-    let addresses: Vec<_> = [0, 0, 0, 0, 0, 1]
-        .map(|node| format!("http://{}", cluster.clients(node)).parse().expect("an address"))
-        .into();
-    for number in 0..4 {
-        let (addresses, name) = (addresses.clone(), number.to_string());
-        let stream = NodeStream::open(StreamConfig { addresses, region: None, name, credentials: None });
+    let addresses = [0, 0, 0, 0, 0, 1].map(|node| cluster.clients(node));
+    for _ in 0..4 {
+        let stream = open_stream(&addresses);
         let mut rules = stream.rules();
         let newest = rules.wait_for(|known| {
             known.as_ref().is_some_and(|known| known.book.domains["shop"].rules.len() == 3)
@@ -126,19 +121,11 @@ async fn a_holder_without_traffic_leaves_a_node_that_is_not_ready() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_holder_without_traffic_leaves_a_node_that_is_cut_off_later() {
     let cluster = TestCluster::start(Plan { links: true, ..Plan::of_three(RULES) }).await;
-    let addresses: Vec<_> = cluster
-        .all_clients()
-        .iter()
-        .map(|node| format!("http://{node}").parse().expect("an address"))
-        .collect();
-    let stream = NodeStream::open(StreamConfig {
-        addresses: addresses.clone(),
-        region: None,
-        name: String::new(),
-        credentials: None,
-    });
-    let node =
-        || stream.peer().and_then(|peer| addresses.iter().position(|address| *address == peer.address));
+    let stream = open_stream(&cluster.all_clients());
+    let node = || {
+        let peer = stream.peer()?;
+        (0..3).find(|&node| peer.address == Address::Tcp(cluster.clients(node).to_string()))
+    };
     let wait_for_node_but = |left| {
         tokio::task::block_in_place(|| {
             Deadline::after(FAILOVER_TIMEOUT).poll(|| node().filter(|&node| Some(node) != left))

@@ -3,7 +3,7 @@
 //! Invariant: no request is sent before the node's `Welcome`, or beyond its in-flight limit. The way a connection ends
 //! does not show whether its requests were applied.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +33,8 @@ use super::queues::StreamChoice;
 use super::rules::{AssemblyError, KnownRules, RuleSetAssembler, activate_if_newer};
 use super::status::count;
 
+/// Even the first reconnect is delayed, because all of a node's clients lose it at the same moment.
+const RECONNECT_BACKOFF: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(2);
 /// Covers both connecting and the `Hello`/`Welcome` exchange.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A request unanswered for this long ends its connection and is resent on the next. It exceeds the node's own retry
@@ -124,8 +126,10 @@ fn causes(error: &(dyn std::error::Error + 'static)) -> String {
 /// Keeps the primary stream connected until shutdown.
 pub(super) async fn run(shared: &Arc<Shared>) {
     let mut picker = NodePicker::new(shared.config.region.clone(), shared.config.addresses.len());
-    let mut backoff = Backoff::default();
+    let mut backoff = Backoff::new(RECONNECT_BACKOFF);
     let mut next: Option<Connection<'_>> = None;
+    // A connection to another region, which waits while local addresses are tried.
+    let mut remote = None;
     // A node that was just left because it reaches no owner. It would answer a handshake first.
     let mut without_owner = None;
     let mut got_go_away = false;
@@ -138,16 +142,19 @@ pub(super) async fn run(shared: &Arc<Shared>) {
         match connected {
             Ok(connection) if picker.accept_handshake(index, &connection.welcome.region) => {
                 backoff.reset();
+                remote = None;
                 (ended, next) = connection.serve_primary(&mut picker).await;
                 if !ended.is_transient() {
                     picker.mark_failed(index);
                 }
             }
-            // This node is in another region, and a local one may still answer.
-            Ok(_) => continue,
+            Ok(connection) => {
+                remote = Some(connection);
+                continue;
+            }
             Err(failed) => {
                 picker.mark_failed(index);
-                ended = failed;
+                (ended, next) = (failed, remote.take());
             }
         }
         shared.pending.lock().requeue_after_disconnect(StreamChoice::Primary);

@@ -5,6 +5,7 @@
 //! the whole cluster therefore moves nothing.
 
 use std::iter;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,15 +17,12 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::Shared;
-use super::backoff::jitter;
+use super::backoff::{Backoff, jitter};
 use super::connection::{Connection, Ended, Role, SILENCE_MAX, handshake};
 use super::picker::NodePicker;
 
-/// How often to probe the local region while connected to another. All holders return within this time after it
-/// recovers.
-const LOCAL_PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause doubles from this. The local address may have failed only because a load balancer chose a node that stops.
-const FIRST_LOCAL_PROBE_AFTER: Duration = Duration::from_millis(100);
+/// Between probes of the local region. The first is soon, because a load balancer may only have chosen a node that stops.
+const LOCAL_PROBE_BACKOFF: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(5);
 /// While its node is not ready, a holder probes one address this often.
 const READINESS_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Probes before the first pause. One address may lead to several nodes.
@@ -85,7 +83,7 @@ pub(super) async fn find_better_node<'a>(
     // An older node would stop sending notices on this stream if the search reached it again.
     let may_search = shared.status.peer().is_some_and(|peer| peer.feature_level >= COPIES_LEVEL);
     tokio::select! {
-        local = find_local_node(shared, picker) => (local, Ended::LocalNodeBack),
+        local = find_local_node(shared, picker), if is_remote => (local, Ended::LocalNodeBack),
         other = replace_silent_node(shared, &alternatives, is_acceptable), if may_search => {
             (other, Ended::Silent(SILENCE_MAX))
         }
@@ -95,12 +93,11 @@ pub(super) async fn find_better_node<'a>(
     }
 }
 
-/// While connected to another region, probes until a local node answers. Never completes if the current node is local.
+/// Probes until a local node answers.
 async fn find_local_node<'a>(shared: &'a Arc<Shared>, picker: &mut NodePicker) -> Connection<'a> {
-    let mut pause = FIRST_LOCAL_PROBE_AFTER;
+    let mut backoff = Backoff::new(LOCAL_PROBE_BACKOFF);
     loop {
-        sleep(jitter(pause, rand::random())).await;
-        pause = LOCAL_PROBE_INTERVAL.min(pause * 2);
+        sleep(backoff.next(rand::random())).await;
         for index in picker.local_candidates(rand::random()) {
             match handshake(shared, index, Role::Primary).await {
                 Ok(connection) if picker.is_local(index, connection.region()) => return connection,

@@ -74,9 +74,9 @@ impl NodePicker {
         self.last.is_some_and(|index| self.candidates[index].remote)
     }
 
-    /// The addresses that may be local, from a random starting point. Empty if the current node is local.
+    /// The addresses that may be local, from a random starting point.
     pub(super) fn local_candidates(&self, random: u16) -> Vec<usize> {
-        self.rotated(random, |candidate| self.is_remote() && !candidate.remote)
+        self.rotated(random, |candidate| !candidate.remote)
     }
 
     /// The addresses that may be as near as the current one. That one comes last, because it may be a load balancer.
@@ -123,7 +123,7 @@ mod tests {
         tried.sort_unstable();
         assert_eq!(tried, [0, 1, 2]);
         let next = picker.next(7);
-        assert!(picker.accept_handshake(next, "us") && picker.local_candidates(0).is_empty());
+        assert!(picker.accept_handshake(next, "us") && !picker.is_remote());
         assert_ne!(picker.next(7), next, "after a lost connection another is tried first");
     }
 
@@ -139,7 +139,6 @@ mod tests {
         assert!(picker.accept_handshake(0, "us") && picker.is_remote());
         assert_eq!((picker.local_candidates(0), picker.local_candidates(1)), (vec![1, 2], vec![2, 1]));
         assert!(picker.accept_handshake(2, "eu") && !picker.is_remote());
-        assert!(picker.local_candidates(0).is_empty());
     }
 
     #[test]

@@ -99,20 +99,24 @@ impl ScriptedNode {
     /// Completes every handshake as a node of `region`, and keeps the streams open.
     fn handshake_only(self, region: &'static str) -> HandshakeOnlyNode {
         let Self { address: _, mut streams, serving } = self;
+        let handshakes = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&handshakes);
         let greeting = tokio::spawn(async move {
             let mut accepted = Vec::new();
             while let Some(mut server) = streams.recv().await {
                 let StreamResponse::Welcome(welcome) = welcome(1, 8) else { unreachable!() };
                 server.receive().await;
+                counted.fetch_add(1, Ordering::Relaxed);
                 server.send(StreamResponse::Welcome(Welcome { region: region.into(), ..welcome })).await;
                 accepted.push(server);
             }
         });
-        HandshakeOnlyNode { greeting, serving }
+        HandshakeOnlyNode { handshakes, greeting, serving }
     }
 }
 
 struct HandshakeOnlyNode {
+    handshakes: Arc<AtomicU64>,
     greeting: tokio::task::JoinHandle<()>,
     serving: tokio::task::JoinHandle<()>,
 }

@@ -1,4 +1,4 @@
-//! A primary node that stays connected and stops answering.
+//! Leaving a primary node that is silent, not ready or stopping.
 
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::{Decision, TokenRequest};
@@ -118,4 +118,17 @@ async fn a_load_balancer_whose_node_stops_is_tried_again_before_another_region()
 
     eventually(|| stream.peer().is_some_and(|peer| peer.node == NodeId(2))).await;
     assert_eq!(stream.counts().connections, 2);
+}
+
+#[tokio::test]
+async fn a_remote_node_that_answers_before_the_local_one_fails_is_connected_to_once() {
+    let (near, far) = (ScriptedNode::start().await, ScriptedNode::start().await);
+    // Each picks its first address at random.
+    let streams: Vec<_> = (0..16).map(|_| connect_from_region(Some("eu"), &[&near, &far])).collect();
+    let far = far.handshake_only("us");
+    drop(near.streams);
+
+    eventually(|| streams.iter().all(|stream| stream.peer().is_some())).await;
+
+    assert_eq!(far.handshakes.load(Ordering::Relaxed), 16);
 }
