@@ -59,7 +59,7 @@ impl RecentRefusals {
     }
 
     /// Sorts the parts that charge: those whose cost can never fit first, then recent refusers, then slower limits, which run out sooner
-    /// and lose less in a rollback. Post-paid costs above 1 follow, whose debt would refuse others
+    /// and lose less in a rollback. Post-paid costs above the capacity follow, whose debt would refuse others
     /// meanwhile, and then shapers, which return nothing. Refunds come last, because a request that
     /// finds no room on another shard is proposed again.
     pub(super) fn sort(&self, parts: &mut [Part], now: Time) {
@@ -87,7 +87,7 @@ impl RecentRefusals {
                     (
                         self.refuses(demand.key, now),
                         Reverse(lockout_cap),
-                        demand.operation(&part.limits) != Operation::Overdraw || demand.ask.max <= 1,
+                        !always_overdraws(part, demand),
                         unit_time(part, demand).min(Some(SLOW_UNIT_TIME)),
                         Reverse(
                             demand.spec(&part.limits).map(|spec| spec.limit.cap() / demand.ask.max.max(1)),
@@ -155,6 +155,12 @@ fn never_fits(part: &Part) -> bool {
         !demand.shadow
             && matches!(demand.operation(&part.limits), Operation::Check | Operation::CheckWithin(_))
             && demand.spec(&part.limits).is_some_and(|spec| demand.ask.min > spec.limit.cap())
+    })
+}
+
+fn always_overdraws(part: &Part, demand: &Demand) -> bool {
+    demand.spec(&part.limits).is_some_and(|LimitSpec { limit, .. }| {
+        limit.operation() == Operation::Overdraw && demand.ask.max > limit.cap()
     })
 }
 
