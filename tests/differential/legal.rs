@@ -97,34 +97,6 @@ fn overlapping_calls_with_and_without_ids_get_the_whole_limit() {
 }
 
 #[test]
-fn a_burst_beyond_a_post_paid_quota_takes_nothing_from_a_shared_limit() {
-    sweep(40, async |mut rng| {
-        let (algorithm, cost) = (rng.pick(&ALGORITHMS), rng.pick(&[10, 100, 1_000]));
-        let is_in_debt = cost == 10 || rng.one_in(2);
-        let quota = format!("limit: 1000/day, algorithm: {algorithm}, post_paid: true");
-        let shared =
-            format!("  - {{ name: all, limit: {}/s{} }}", 50 * cost, rng.pick(&["", ", block_for: 1m"]));
-        let world = World::new(1, rng.below(u64::MAX), &(rules(&[&quota]) + &shared));
-        if is_in_debt {
-            world
-                .send(0, &Call { usage: Some((Usage::Report, Some("r0"))), ..Call::check("a", 1_500) })
-                .await;
-            pause(2_000).await;
-        }
-        let (place, flood) = (1 + rng.index(world.processes.len() - 1), Call::check("a", cost));
-        let legal = async |nth: u64| {
-            pause(nth).await;
-            world.send(0, &Call::check(&nth.to_string(), cost)).await.is_allowed()
-        };
-
-        let (_, legal) =
-            tokio::join!(join_all((0..300).map(|_| world.send(place, &flood))), join_all((0..15).map(legal)));
-
-        expect(legal.iter().all(|&is_allowed| is_allowed), (quota, cost, is_in_debt, place, legal))
-    });
-}
-
-#[test]
 fn after_a_partition_every_region_has_what_a_standalone_bucket_has() {
     sweep(60, async |mut rng| {
         let world = World::new(

@@ -17,6 +17,7 @@ mod late;
 mod late_owners;
 mod legal;
 mod mixed_modes;
+mod neighbours;
 mod outages;
 mod partial_outages;
 mod partitions;

@@ -19,8 +19,8 @@ use std::sync::atomic::AtomicU64;
 use leasehold_decide::LeaseSettings;
 use leasehold_lease::recall::{Notice, RefillSpeed};
 use leasehold_lease::{
-    Answer, CellHandle, Cells, CheckOutcome, CounterEstimate, Denial, Generation, KeyCell, Settings, Spend,
-    Totals, Wallet,
+    Answer, CellHandle, Cells, CheckOutcome, CounterEstimate, Denial, Generation, KeyCell, LeaseId, Settings,
+    Spend, Totals, Wallet,
 };
 use leasehold_limit::Decision;
 use leasehold_model::{BootTime, Key};
@@ -262,19 +262,23 @@ impl<U: Upstream> Holder<U> {
         }
     }
 
-    /// Keeps tokens just taken from a cell out of usage reports, so that they can still be put back.
-    pub(crate) fn pin(
+    /// As [`Self::spend`], but keeps the tokens out of usage reports until [`Self::unpin`]. Returns their lease too.
+    pub(crate) fn spend_pinned(
         &self,
         key: Key,
-        units: u64,
-        cell_filling: Generation,
-    ) -> Option<leasehold_lease::LeaseId> {
-        let now = self.now();
-        self.shared.with_stripe_of(key, now, |state| state.wallet.pin(key, units, cell_filling, now))
+        cost: u64,
+        now: BootTime,
+    ) -> Option<(Spent, Option<LeaseId>)> {
+        // Under the lock, no report can come between the two steps.
+        self.shared.with_stripe_of(key, now, |state| {
+            let spent = self.spend(key, cost, now)?;
+            let Spent::Taken { generation, .. } = spent else { return Some((spent, None)) };
+            Some((spent, state.wallet.pin(key, cost, generation, now)))
+        })
     }
 
     /// Spends pinned tokens, or puts them back.
-    pub(crate) fn unpin(&self, key: Key, units: u64, lease: leasehold_lease::LeaseId, is_spent: bool) {
+    pub(crate) fn unpin(&self, key: Key, units: u64, lease: LeaseId, is_spent: bool) {
         let now = self.now();
         self.shared.with_stripe_of(key, now, |state| state.wallet.unpin(key, units, lease, is_spent, now));
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold_decide::{LeaseSettings, Proposal, ProposalReply, ProposeError};
 use leasehold_lease::recall::RefillSpeed;
-use leasehold_lease::{Answer, CounterEstimate, Generation};
+use leasehold_lease::{Answer, LeaseId};
 use leasehold_limit::check::Source;
 use leasehold_limit::late::{self, WhenLate};
 use leasehold_limit::{Decision, RetryAfter};
@@ -17,7 +17,7 @@ use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Repl
 use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
 
-use super::decision::{admission, cached_denial, wait_after_first_token, with_grant_undone};
+use super::decision::{cached_denial, lease_admission, wait_after_first_token, with_grant_undone};
 use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
 use crate::Upstream;
 use crate::clock::TimeSince;
@@ -29,32 +29,25 @@ struct PartialCheck<'a, U: Upstream> {
     authority: &'a LeaseAuthority<U>,
     decided: SmallVec<[Option<(Decision, Source)>; 1]>,
     /// To be put back, unless the request is admitted.
-    taken: SmallVec<[Taken; 1]>,
+    pinned: SmallVec<[Pinned; 1]>,
     is_admitted: bool,
 }
 
-/// Tokens taken from a cell.
+/// Tokens that are pinned in a lease: usage reports leave them out, so that they can still be put back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Taken {
+struct Pinned {
     key: Key,
     units: u64,
-    cell_filling: Generation,
-    /// The lease that the tokens are pinned in, so that they can still be put back.
-    /// A pinned token is left out of usage reports.
-    pinned: Option<leasehold_lease::LeaseId>,
+    lease: LeaseId,
 }
 
 impl<U: Upstream> Drop for PartialCheck<'_, U> {
     fn drop(&mut self) {
-        for Taken { key, units, cell_filling, pinned } in self.taken.drain(..) {
+        for Pinned { key, units, lease } in self.pinned.drain(..) {
             if !self.is_admitted {
                 self.authority.meters.put_back(units);
             }
-            match pinned {
-                Some(lease) => self.authority.holder.unpin(key, units, lease, self.is_admitted),
-                None if self.is_admitted => {}
-                None => self.authority.holder.put_back(key, units, cell_filling),
-            }
+            self.authority.holder.unpin(key, units, lease, self.is_admitted);
         }
     }
 }
@@ -280,45 +273,22 @@ impl<U: Upstream> LeaseAuthority<U> {
             authority: self,
             is_admitted: false,
             decided: smallvec![None; demands.len()],
-            taken: SmallVec::new(),
+            pinned: SmallVec::new(),
         };
         let now = self.holder.now();
         for (decided, demand) in partial.decided.iter_mut().zip(demands) {
             let cost =
                 self.holder.has_cell(demand.key).then(|| self.leased_cost(demand, limits, terms)).flatten();
             let Some((cost, (spec, _))) = cost.zip(limit_of(demand, limits, terms)) else { continue };
-            match self.holder.spend(demand.key, cost, now) {
-                Some(Spent::Taken {
-                    left,
-                    is_running_low,
-                    generation,
-                    estimate: CounterEstimate { beside: outside_cell, reset_after },
-                }) => {
-                    // Pinning takes a lock, which is not worth it where a lost token is back within moments.
-                    // `uncommitted_max` is the limit's allowance, or 0 if a loss of it would last long.
-                    let loss_would_last = RefillSpeed::of(&spec.limit) == RefillSpeed::Slow
-                        || spec.limit.uncommitted_max() == 0;
-                    let pinned = (loss_would_last && cost > 0 && demands.len() > 1)
-                        .then(|| self.holder.pin(demand.key, cost, generation))
-                        .flatten();
-                    partial.taken.push(Taken {
-                        key: demand.key,
-                        units: cost,
-                        cell_filling: generation,
-                        pinned,
-                    });
-                    let decision =
-                        admission(&spec.limit, cost, left.saturating_add(outside_cell), reset_after);
-                    *decided = Some((decision, Source::Lease));
-                    if is_running_low {
-                        self.holder.report_low_water(demand.key, now);
-                    }
+            let Some((spent, lease)) = self.holder.spend_pinned(demand.key, cost, now) else { continue };
+            partial.pinned.extend(lease.map(|lease| Pinned { key: demand.key, units: cost, lease }));
+            *decided = match spent {
+                Spent::Taken { left, estimate, .. } => {
+                    Some(lease_admission(&spec.limit, cost, left, estimate))
                 }
-                Some(Spent::Denied(denial)) => {
-                    *decided = Some((cached_denial(&spec.limit, cost, denial), Source::DenyCache))
-                }
-                Some(Spent::Miss) | None => {}
-            }
+                Spent::Denied(denial) => Some((cached_denial(&spec.limit, cost, denial), Source::DenyCache)),
+                Spent::Miss => None,
+            };
         }
         partial
     }
@@ -336,7 +306,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             authority: self,
             is_admitted: false,
             decided: demands.iter().map(|demand| self.peek(demand, limits, terms)).collect(),
-            taken: SmallVec::new(),
+            pinned: SmallVec::new(),
         };
         let for_owners: SmallVec<[usize; 4]> =
             (0..demands.len()).filter(|&index| partial.decided[index].is_none()).collect();
@@ -369,11 +339,8 @@ impl<U: Upstream> LeaseAuthority<U> {
         let cost = self.holder.has_cell(demand.key).then(|| self.leased_cost(demand, limits, terms))??;
         let (spec, _) = limit_of(demand, limits, terms)?;
         match self.holder.spend(demand.key, 0, self.holder.now())? {
-            Spent::Taken {
-                left, estimate: CounterEstimate { beside: outside_cell, reset_after }, ..
-            } if left >= cost.max(1) => {
-                let left = (left - cost).saturating_add(outside_cell);
-                Some((admission(&spec.limit, cost, left, reset_after), Source::Lease))
+            Spent::Taken { left, estimate, .. } if left >= cost.max(1) => {
+                Some(lease_admission(&spec.limit, cost, left - cost, estimate))
             }
             Spent::Denied(denial) => Some((cached_denial(&spec.limit, cost, denial), Source::DenyCache)),
             Spent::Taken { .. } | Spent::Miss => None,

@@ -1,6 +1,7 @@
 //! Builds [`Decision`]s from local state. The granted amount is exact; the remaining amount is an estimate.
 
-use leasehold_lease::Denial;
+use leasehold_lease::{CounterEstimate, Denial};
+use leasehold_limit::check::Source;
 use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter};
 use leasehold_model::Nanos;
 
@@ -17,6 +18,16 @@ pub(super) fn admission(limit: &Limit, granted: u64, left: u64, reset_after: Nan
         next_unit_after: if remaining > 0 { Nanos::ZERO } else { next_token_wait_max(limit, reset_after) },
         wait: None,
     }
+}
+
+/// An admission from a cell that has `left` tokens after it.
+pub(super) fn lease_admission(
+    limit: &Limit,
+    cost: u64,
+    left: u64,
+    estimate: CounterEstimate,
+) -> (Decision, Source) {
+    (admission(limit, cost, left.saturating_add(estimate.beside), estimate.reset_after), Source::Lease)
 }
 
 /// A cached denial, for a request of `cost` units. Where [`wait_after_first_token`] is unknown its retry time is a lower bound.

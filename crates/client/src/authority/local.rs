@@ -3,7 +3,6 @@
 use std::slice;
 
 use leasehold_decide::{LeaseSettings, LocalReply};
-use leasehold_lease::CounterEstimate;
 use leasehold_lease::recall::RefillSpeed;
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Limit};
@@ -11,7 +10,7 @@ use leasehold_model::Key;
 use leasehold_shard::{Demand, LimitSpec, Reply};
 use smallvec::SmallVec;
 
-use super::decision::{admission, cached_denial};
+use super::decision::{cached_denial, lease_admission};
 use super::{LeaseAuthority, limit_of};
 use crate::Upstream;
 use crate::holder::Spent;
@@ -137,13 +136,4 @@ impl<U: Upstream> LeaseAuthority<U> {
         let cost = self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0)?;
         Some((cost, &limit_of(demand, limits, terms)?.0.limit))
     }
-}
-
-fn lease_admission(
-    limit: &Limit,
-    cost: u64,
-    left: u64,
-    CounterEstimate { beside: outside_cell, reset_after }: CounterEstimate,
-) -> (Decision, Source) {
-    (admission(limit, cost, left.saturating_add(outside_cell), reset_after), Source::Lease)
 }
