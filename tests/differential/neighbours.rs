@@ -7,6 +7,9 @@ use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
 use crate::{ALGORITHMS, expect, sweep};
 
+const OPTIONS: [&str; 7] =
+    ["", "", "", ", block_for: 1s", ", post_paid: true", ", lease: never", ", on_unavailable: deny"];
+
 #[test]
 fn a_burst_beyond_a_post_paid_quota_takes_nothing_from_a_shared_limit() {
     sweep(40, async |mut rng| {
@@ -36,30 +39,48 @@ fn a_burst_beyond_a_post_paid_quota_takes_nothing_from_a_shared_limit() {
 }
 
 #[test]
-fn a_steady_flood_takes_nothing_from_a_leased_shared_limit() {
+fn a_steady_flood_takes_nothing_from_a_shared_limit() {
     sweep(40, async |mut rng| {
-        let (algorithm, (tokens, period)) =
-            (rng.pick(&ALGORITHMS), rng.pick(&[(3_000, "min"), (6_000, "min"), (400, "s")]));
-        let own = rng.pick(&["limit: 25/s, burst: 100", "limit: 100/min", "limit: 60/s"]);
-        let shared = format!("  - {{ name: all, limit: {tokens}/{period}, algorithm: {algorithm} }}");
-        let world = World::new(1, rng.below(u64::MAX), &(rules(&[own]) + &shared));
+        let mut rule = |limits: &[(u64, &str)]| {
+            let ((tokens, period), algorithm) = (rng.pick(limits), rng.pick(&ALGORITHMS));
+            (tokens, format!("limit: {tokens}/{period}, algorithm: {algorithm}{}", rng.pick(&OPTIONS)))
+        };
+        let (_, own) = rule(&[(45, "s"), (60, "s"), (100, "min"), (200, "day")]);
+        let (tokens, shared) = rule(&[(400, "s"), (3_000, "min"), (6_000, "min"), (5_000, "day")]);
+        let (file, regions) =
+            (format!("{}  - {{ name: all, {shared} }}", rules(&[&own])), rng.pick(&[1, 1, 3]));
+        let world = World::new(regions, rng.below(u64::MAX), &file);
         let (cost, gap_ms) = rng.pick(&[(40, 20), (40, 100), (7, 20), (1, 5)]);
-        let places = [0; 2].map(|_| rng.index(world.processes.len()));
+        let (places, has_ids) = ([0; 2].map(|_| rng.index(world.processes.len())), rng.one_in(5));
+        let is_hurried = regions == 1 && rng.one_in(2);
         let send = async |user, cost, nth: u64, gap_ms| {
             pause(nth * gap_ms).await;
-            world.send(places[usize::from(nth.is_multiple_of(2))], &Call::check(user, cost)).await
+            let call = Call { id: (has_ids && user == "a").then_some(nth), ..Call::check(user, cost) };
+            let place = places[usize::from(nth.is_multiple_of(2))];
+            world.send(place, &if is_hurried { call.hurried() } else { call }).await
         };
 
         let (flood, legal) = tokio::join!(
-            join_all((0..5_000 / gap_ms).map(|nth| send("a", cost, nth, gap_ms))),
-            join_all((0..50).map(|nth| send("b", 1, nth, 100)))
+            join_all((0..4_000 / gap_ms).map(|nth| send("a", cost, nth, gap_ms))),
+            join_all((0..40).map(|nth| send("b", 1, nth, 100)))
         );
 
         pause(2_000).await;
-        let admitted = 50 + cost * flood.iter().filter(|answer| answer.is_allowed()).count() as u64;
+        let admitted = 40 + cost * flood.iter().filter(|answer| answer.is_allowed()).count() as u64;
         let peek = world.send(0, &Call::check("c", 0)).await;
         let used = tokens - peek.matched().nth(1).expect("the shared rule").remaining();
         let refused: Vec<_> = legal.iter().filter(|answer| !answer.is_allowed()).map(describe).collect();
-        expect(used <= admitted && refused.is_empty(), (own, shared, cost, gap_ms, admitted, used, refused))
+        expect(
+            used <= admitted && refused.is_empty(),
+            (
+                own,
+                shared,
+                regions,
+                (cost, gap_ms, has_ids, is_hurried),
+                (admitted, used),
+                refused.len(),
+                refused.first(),
+            ),
+        )
     });
 }
