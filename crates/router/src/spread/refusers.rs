@@ -8,6 +8,7 @@
 //! Invariant: this is only a hint. It changes the order of calls, never what a shard may answer.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use leasehold_lease::recall::PROVISIONAL;
 use leasehold_limit::{Limit, Operation, RetryAfter};
@@ -22,13 +23,16 @@ use crate::Time;
 const TABLE_SLOTS: usize = 4 << 10;
 /// How long past its retry time a counter is still expected to refuse, because refused callers soon
 /// take the new tokens.
-const REFUSAL_MARGIN: Nanos = Nanos::from_secs(10);
+const REFUSAL_MARGIN: Duration = Duration::from_secs(10);
 
 /// A limit is *ample*, or unlikely to refuse, if its capacity is at least this many times the cost.
 const AMPLE_DIVISOR: u64 = 1_000;
 /// A limit that refills a token within this time is not ample, because a rollback would credit too
 /// little.
 const ROLLBACK_TIME: Nanos = Nanos::from_millis(100);
+
+/// A post-paid cost above this fraction (1/n) of the capacity is *large*: a modest burst would put the counter in debt.
+const LARGE_COST_DIVISOR: u64 = 100;
 
 /// Limits that take at least this long for a token lose nothing in a rollback, so the one that a burst empties goes first.
 const SLOW_UNIT_TIME: Nanos = Nanos::from_secs(1);
@@ -53,15 +57,15 @@ impl RecentRefusals {
                 Some(RetryAfter::In(wait)) => wait,
                 Some(RetryAfter::Never) => Nanos::ZERO,
             };
-            let until = now.0.saturating_add(wait.0).saturating_add(REFUSAL_MARGIN.0);
-            self.0[table_index(demand.key)] = (demand.key, Time(until));
+            self.0[table_index(demand.key)] =
+                (demand.key, now + Duration::from_nanos(wait.0) + REFUSAL_MARGIN);
         }
     }
 
-    /// Sorts the parts that charge: those whose cost can never fit first, then recent refusers, then slower limits, which run out sooner
-    /// and lose less in a rollback. Post-paid costs above the capacity follow, whose debt would refuse others
-    /// meanwhile, and then shapers, which return nothing. Refunds come last, because a request that
-    /// finds no room on another shard is proposed again.
+    /// Sorts the parts that charge: those whose cost can never fit first, then known lockouts, other recent refusers, and
+    /// slower limits, which run out sooner and lose less in a rollback. Large post-paid costs follow, whose debt would
+    /// refuse others meanwhile, and then shapers, which return nothing. Refunds come last, because a request that finds
+    /// no room on another shard is proposed again.
     pub(super) fn sort(&self, parts: &mut [Part], now: Time) {
         let limits = || {
             parts
@@ -86,8 +90,9 @@ impl RecentRefusals {
                 .map(|demand| {
                     (
                         self.refuses(demand.key, now),
+                        self.lockout_seconds(part, demand, now),
                         Reverse(lockout_cap),
-                        !always_overdraws(part, demand),
+                        !is_large_post_paid_cost(part, demand),
                         unit_time(part, demand).min(Some(SLOW_UNIT_TIME)),
                         Reverse(
                             demand.spec(&part.limits).map(|spec| spec.limit.cap() / demand.ask.max.max(1)),
@@ -147,6 +152,13 @@ impl RecentRefusals {
         let (known, until) = self.0[table_index(key)];
         known == key && now < until
     }
+
+    /// What is left of a known lockout. Unlike other refusals, it applies to any cost.
+    fn lockout_seconds(&self, part: &Part, demand: &Demand, now: Time) -> u64 {
+        let (known, until) = self.0[table_index(demand.key)];
+        let locks_out = demand.spec(&part.limits).is_some_and(|spec| spec.limit.block_for().is_some());
+        if known == demand.key && locks_out { until.since(now + REFUSAL_MARGIN).as_secs() } else { 0 }
+    }
 }
 
 /// Whether a cost exceeds the capacity of an enforced limit, so that the part is sure to refuse.
@@ -158,9 +170,9 @@ fn never_fits(part: &Part) -> bool {
     })
 }
 
-fn always_overdraws(part: &Part, demand: &Demand) -> bool {
+fn is_large_post_paid_cost(part: &Part, demand: &Demand) -> bool {
     demand.spec(&part.limits).is_some_and(|LimitSpec { limit, .. }| {
-        limit.operation() == Operation::Overdraw && demand.ask.max > limit.cap()
+        limit.operation() == Operation::Overdraw && demand.ask.max > (limit.cap() / LARGE_COST_DIVISOR).max(1)
     })
 }
 
