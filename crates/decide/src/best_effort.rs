@@ -8,7 +8,7 @@ use std::mem;
 use std::sync::Arc;
 
 use leasehold_limit::{Algorithm, Decision, Limit, Operation, Outstanding, State, TokenRequest};
-use leasehold_model::{Key, RequestId, Stamp};
+use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use leasehold_shard::Bounds;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -91,9 +91,19 @@ impl BestEffortCounters {
         }
     }
 
-    /// Whether every enforced demand fits. Charges nothing.
-    pub(crate) fn would_admit(&self, demands: &[&BestEffortDemand], now: Stamp) -> bool {
-        all_admit(demands, &self.preview(demands, now))
+    /// Whether every enforced demand fits beside the given cost, which other requests may charge first. Charges nothing.
+    pub(crate) fn would_admit(&self, demands: &[(&BestEffortDemand, u64)], now: Stamp) -> bool {
+        // A preview copies its counters, and a busy sliding log is long. So it gets only those that are nearly used up.
+        let if_tight = |&(demand, pending): &(&BestEffortDemand, u64)| {
+            let on_counter = demands.iter().filter(|(other, _)| other.key == demand.key);
+            let total = on_counter.fold(pending, |sum, (other, _)| sum.saturating_add(other.cost));
+            let has_room = self.with_counter(demand, now, |counter| counter.has_room(total, now));
+            (!has_room)
+                .then(|| BestEffortDemand { cost: demand.cost.saturating_add(pending), ..demand.clone() })
+        };
+        let tight: Vec<_> = demands.iter().filter_map(if_tight).collect();
+        let tight: Vec<_> = tight.iter().collect();
+        all_admit(&tight, &self.preview(&tight, now))
     }
 
     /// One decision for each demand. All are charged if the request's other limits have `admitted` it and these do too.
@@ -293,6 +303,12 @@ impl Counter {
             self.charged_at = now;
         }
         self.limit.perform(operation, &mut self.state, now, TokenRequest::exactly(cost), Outstanding::NONE)
+    }
+
+    /// Whether it admits `cost` units under any operation, and without a wait.
+    fn has_room(&self, cost: u64, now: Stamp) -> bool {
+        let decision = self.limit.decide(&self.state, now, TokenRequest::exactly(cost.max(1)));
+        decision.allowed && decision.wait.is_none_or(|wait| wait == Nanos::ZERO)
     }
 
     /// A very long log counts as a quarter of a generation, so that using it does not flush its neighbours.

@@ -243,9 +243,19 @@ impl<A: Authority, H: Host> Engine<A, H> {
         down: &[Key],
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
+        let may_be_charged_in_part = |plan: &Plan| {
+            let limits = plan.limits().iter().map(|spec| &spec.limit);
+            plan.fails_closed()
+                || (plan.demands().len() > 1
+                    && WhenLate::of(limits, deadline.left(Instant::now())) == WhenLate::Charge)
+        };
         if down.is_empty() && self.record_in_background(planner, plan, deadline) {
             Ok(PlanStatus::Unreachable)
-        } else if down.is_empty() && plan.has_best_effort() && plan.fails_closed() && !plan.only_peeks() {
+        } else if down.is_empty()
+            && plan.has_best_effort()
+            && may_be_charged_in_part(plan)
+            && !plan.only_peeks()
+        {
             Box::pin(self.decide_beside_best_effort(planner, plan, deadline)).await
         } else if down.is_empty() {
             self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await
@@ -283,10 +293,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
         // Without an id, the retry would count too.
         if plan.has_best_effort() && (!must_be_retried || planner.request.request_id.is_some()) {
             let best_effort = self.best_effort();
+            // Whether a late request stays charged was decided by what the counters have at its deadline.
+            let now = deadline.0.into_iter().fold(Instant::now(), Instant::min);
             plan.decide_best_effort(
                 &best_effort.counters,
                 best_effort.stamp(started),
-                best_effort.stamp(Instant::now()),
+                best_effort.stamp(now),
             );
         }
         if must_be_retried {

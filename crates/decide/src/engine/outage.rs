@@ -2,6 +2,7 @@
 //!
 //! Invariant: a fallback is charged last, and only if every reachable limit has admitted the request.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -144,20 +145,17 @@ impl<A: Authority, H: Host> Engine<A, H> {
         Ok(status)
     }
 
-    /// Limits that fail closed may be charged without a late `best_effort` limit only if its local counter will have room.
+    /// Leases, and limits that fail closed, may be charged without a late `best_effort` limit only if its local counter will have room.
     pub(super) async fn decide_beside_best_effort(
         &self,
         planner: &Planner<'_>,
         plan: &mut Plan,
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
-        let pending = (!self.is_refused_by_best_effort(plan))
-            .then(|| {
-                self.pending_costs.try_add(plan.demands(), |costs| {
-                    !self.is_refused_by_best_effort(&plan.with_added_costs(costs))
-                })
-            })
-            .flatten();
+        // If all limits fail open, the counters decide at the deadline. A request that they admit then must stay charged.
+        let at = deadline.0.filter(|_| !plan.fails_closed()).unwrap_or_else(Instant::now);
+        let pending =
+            self.pending_costs.try_add(plan.demands(), |costs| !self.is_refused_beside(plan, costs, at));
         let planner = &Planner { fails_closed: planner.fails_closed || pending.is_none(), ..*planner };
         if pending.is_none() {
             *plan = planner.plan()?;
@@ -168,16 +166,15 @@ impl<A: Authority, H: Host> Engine<A, H> {
     /// Waits, for most of the timeout, while requests in flight may use up the fallback. It would then refuse this request
     /// after the owners have charged it.
     async fn await_pending_costs(&self, fallback: &Plan, deadline: Deadline) -> Option<PendingGuard<'_>> {
-        let fits = |mut plan: Plan| {
+        let fits = |costs: &BTreeMap<Key, u64>| {
+            let mut plan = fallback.with_added_costs(costs);
             self.spend_reserve(&mut plan, false);
-            plan.is_admitted() && !self.is_refused_by_best_effort(&plan)
+            plan.is_admitted() && !self.is_refused_beside(&plan, costs, Instant::now())
         };
         let for_owners = deadline.left(Instant::now()) / 4;
         let can_run_out = (fallback.has_reserve() || fallback.has_best_effort()) && !fallback.only_peeks();
-        while can_run_out && deadline.left(Instant::now()) > for_owners && fits(fallback.clone()) {
-            let added = self
-                .pending_costs
-                .try_add(fallback.demands(), |costs| fits(fallback.with_added_costs(costs)));
+        while can_run_out && deadline.left(Instant::now()) > for_owners && fits(&BTreeMap::new()) {
+            let added = self.pending_costs.try_add(fallback.demands(), fits);
             if added.is_some() {
                 return added;
             }
@@ -220,10 +217,16 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     fn is_refused_by_best_effort(&self, plan: &Plan) -> bool {
+        self.is_refused_beside(plan, &BTreeMap::new(), Instant::now())
+    }
+
+    /// Whether `best_effort` counters would refuse the plan after the `pending` costs of other requests.
+    fn is_refused_beside(&self, plan: &Plan, pending: &BTreeMap<Key, u64>, at: Instant) -> bool {
         plan.has_best_effort()
             && plan.is_refused_by_best_effort(
                 &self.best_effort().counters,
-                self.best_effort().stamp(Instant::now()),
+                pending,
+                self.best_effort().stamp(at),
             )
     }
 }

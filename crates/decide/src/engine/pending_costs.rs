@@ -20,14 +20,14 @@ impl PendingCosts {
         Self(Mutex::new(BTreeMap::new()))
     }
 
-    /// Adds the costs of `demands` if their counters have none pending, or if `fits` accepts those.
+    /// Adds the costs of `demands` if `fits` accepts those that are pending.
     pub(super) fn try_add(
         &self,
         demands: &[Demand],
         fits: impl FnOnce(&BTreeMap<Key, u64>) -> bool,
     ) -> Option<PendingGuard<'_>> {
         let mut costs = self.0.lock();
-        if demands.iter().any(|demand| costs.contains_key(&demand.key)) && !fits(&costs) {
+        if !fits(&costs) {
             return None;
         }
         for demand in demands {

@@ -59,15 +59,12 @@ impl Plan {
         }
     }
 
-    /// A copy for a dry run, whose demands also ask for the `costs` of their counters.
+    /// A copy for a dry run on reserves, whose demands also ask for the `costs` of their counters.
     pub(crate) fn with_added_costs(&self, costs: &BTreeMap<Key, u64>) -> Self {
         let mut plan = self.clone();
-        for (demand, position) in plan.demands.iter_mut().zip(&self.answer_positions) {
+        for demand in &mut plan.demands {
             let cost = demand.ask.max.saturating_add(costs.get(&demand.key).copied().unwrap_or(0));
             demand.ask = TokenRequest::exactly(cost);
-            for (_, local) in plan.best_effort_demands.iter_mut().filter(|(other, _)| other == position) {
-                local.cost = cost;
-            }
         }
         plan
     }
@@ -132,11 +129,22 @@ impl Plan {
         self.answers().any(|(_, answer)| undecided(answer))
     }
 
-    /// Whether local counters would refuse the demands that are left in the plan.
-    pub(crate) fn is_refused_by_best_effort(&self, counters: &BestEffortCounters, now: Stamp) -> bool {
-        let left =
-            self.best_effort_demands.iter().filter(|(position, _)| self.answer_positions.contains(position));
-        !counters.would_admit(&left.map(|(_, demand)| demand).collect::<Vec<_>>(), now)
+    /// Whether local counters would refuse the demands that are left in the plan, beside the `pending` costs of others.
+    pub(crate) fn is_refused_by_best_effort<'a>(
+        &'a self,
+        counters: &BestEffortCounters,
+        pending: &BTreeMap<Key, u64>,
+        now: Stamp,
+    ) -> bool {
+        let with_pending = |(position, local): &'a (AnswerPosition, BestEffortDemand)| {
+            let index = self.answer_positions.iter().position(|left| left == position)?;
+            Some((
+                local,
+                self.demands.get(index).and_then(|demand| pending.get(&demand.key)).copied().unwrap_or(0),
+            ))
+        };
+        !counters
+            .would_admit(&self.best_effort_demands.iter().filter_map(with_pending).collect::<Vec<_>>(), now)
     }
 
     /// Decides the undecided `best_effort` demands by local counters, and records there what the others were charged.
