@@ -38,6 +38,8 @@ pub(crate) struct Cluster {
     pub(crate) entries: AtomicU64,
     /// How long a commit takes.
     pub(crate) commit_ms: AtomicU64,
+    /// How long a reply to a check or lease request takes from a node to its sidecar.
+    pub(crate) reply_ms: AtomicU64,
     pub(crate) notices: Vec<broadcast::Sender<Notice>>,
     /// Pairs of sender and receiver.
     pub(crate) cut: Mutex<BTreeSet<(usize, usize)>>,
@@ -102,6 +104,7 @@ impl Cluster {
         };
         let cluster = Arc::new(Self {
             commit_ms: 1.into(),
+            reply_ms: 0.into(),
             entries: AtomicU64::new(0),
             regions,
             control: Arc::new(create(regions, nodes, level)),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use leasehold_client::{AnswerSender, Grant, LeaseError, Upstream, UpstreamAnswer, UpstreamRequest};
@@ -21,6 +22,7 @@ use tokio::sync::broadcast;
 use tokio::time::Instant;
 
 use crate::cluster::{Clock, Cluster, Node, SHARDS};
+use crate::world::pause;
 
 pub(crate) struct Rules {
     pub(crate) rng: Mutex<oorandom::Rand64>,
@@ -85,6 +87,15 @@ impl Link {
         self.cluster().clock.time(deadline)
     }
 
+    fn reply_delay(&self) -> impl Future<Output = ()> + use<> {
+        let ms = if self.is_sidecar { self.cluster().reply_ms.load(Relaxed) } else { 0 };
+        async move {
+            if ms > 0 {
+                pause(ms).await;
+            }
+        }
+    }
+
     fn is_led_here(&self, key: Key) -> bool {
         self.cluster().node_of(self.shard(key)) == self.router.host().index
     }
@@ -103,11 +114,13 @@ impl Upstream for Link {
             }
             let batch = Batch::of_lease(id, Arc::unwrap_or_clone(spec), ask, Some(settled));
             let (router, answers, deadline) = (self.router.clone(), answers.clone(), self.time(deadline));
+            let delay = self.reply_delay();
             tokio::spawn(async move {
                 let outcome = match router.propose(batch, deadline).await.as_deref() {
                     Ok(&[Reply::Leased(leased)]) => Ok(Grant { leased, slot_parts: 1 }),
                     _ => Err(LeaseError::Unreachable),
                 };
+                delay.await;
                 pending.lock().remove(&id);
                 answers.send(UpstreamAnswer { id, outcome })
             });
@@ -127,6 +140,7 @@ impl Upstream for Link {
             batch.settled.extend(self.session.settled());
         }
         let replies = self.router.propose(batch, self.time(deadline)).await;
+        self.reply_delay().await;
         // A sidecar has given up by the time that such a reply arrives.
         let is_late = self.is_sidecar && Instant::now() >= deadline;
         replies

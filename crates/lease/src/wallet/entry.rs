@@ -95,6 +95,8 @@ pub(super) struct Entry<L> {
     pub(super) is_limit_outdated: bool,
     /// Until when tokens count as scarce, even if the limit does not refill slowly.
     pub(super) scarce_until: BootTime,
+    /// Until when the demand estimate includes requests that other limits have refused, which spend nothing.
+    pub(super) demand_inflated_until: BootTime,
     /// No new lease until then, so that recalled tokens go to the request that waits for them.
     pub(super) no_lease_until: BootTime,
     /// When the owner's gate ends and this holder's fair share is ready. It is requested then, even with no waiter.
@@ -138,6 +140,7 @@ impl<L> Entry<L> {
             lag_tolerance: Nanos::MAX,
             is_limit_outdated: false,
             scarce_until: BootTime(0),
+            demand_inflated_until: BootTime(0),
             no_lease_until: BootTime(0),
             gate_ends_at: None,
             wants_prefetch: false,
@@ -178,6 +181,10 @@ impl<L> Entry<L> {
 
     pub(super) fn expect_scarcity(&mut self, now: BootTime) {
         self.scarce_until = after(now, SCARCITY_DURATION);
+    }
+
+    pub(super) fn note_refusal_by_other_limit(&mut self, now: BootTime) {
+        self.demand_inflated_until = after(now, KEEP_EMPTY_FOR);
     }
 
     /// Demand of this process's requests and of all children.

@@ -29,6 +29,7 @@ impl<L: Clone> Wallet<L> {
             entry.leases.sub_lease_spent(lease, units);
         } else {
             entry.leases.sub_lease_returned(lease, units);
+            entry.note_refusal_by_other_limit(now);
         }
         self.run_due_work(key, now);
     }

@@ -19,6 +19,8 @@ use crate::{LIFETIME_MAX, LeaseReply, edge_lifetime};
 const DENIED_MAX: Nanos = Nanos::from_secs(60);
 /// The longest that a denial is cached right after a rule change.
 const DENIED_AFTER_CHANGE_MAX: Nanos = Nanos::from_millis(100);
+/// A lease that may never be used up leaves this fraction (1/n) of its lifetime for its return.
+const RETURN_TIME_DIVISOR: u64 = 4;
 /// The retry time if the owner gave none.
 const RETRY_UNKNOWN: Nanos = Nanos::from_millis(100);
 
@@ -63,7 +65,11 @@ impl<L> Entry<L> {
     fn take_lease(&mut self, in_flight: &InFlight, leased: &LeaseReply, shared: &mut Shared, now: BootTime) {
         let Some(id) = leased.lease.filter(|_| leased.granted > 0) else { return };
         // The holder stops early, by a margin for clock drift.
-        let lifetime = edge_lifetime(leased.lifetime.min(LIFETIME_MAX));
+        let mut lifetime = edge_lifetime(leased.lifetime.min(LIFETIME_MAX));
+        // The rest of the lease must reach the owner before it counts as spent there, unless the counter resets then.
+        if now < self.demand_inflated_until && leased.lifetime != edge_lifetime(leased.reset_after) {
+            lifetime.0 -= lifetime.0 / RETURN_TIME_DIVISOR;
+        }
         let from = if planted::is(Bug::TtlFromReply) { now } else { in_flight.sent };
         self.leases.add(id, leased.granted, after(from, lifetime));
         if in_flight.is_recalled {
@@ -276,6 +282,9 @@ impl<L> Entry<L> {
             (decision.allowed || needs_share) && self.shortfall(shared, now) > self.leases.held(now);
         // One refused large cost must not make the next check lease much of the limit.
         self.demand.add(if decision.allowed { cost } else { 1 }, now);
+        if decision.allowed && decision.granted < cost {
+            self.note_refusal_by_other_limit(now);
+        }
         self.used_at = now;
         let (remaining, reset_at) = (decision.remaining, after(now, decision.reset_after));
         self.owner_state = OwnerState { remaining, reset_at, ..self.owner_state };
