@@ -340,6 +340,10 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         decides
     }
 
+    fn is_leased(&self, demand: &Demand, limits: &[LimitSpec], terms: &[LeaseSettings]) -> bool {
+        self.peek(demand, limits, terms).is_some_and(|(decision, _)| decision.allowed)
+    }
+
     /// Decides from the fallback reserves.
     fn stand_in(
         &self,

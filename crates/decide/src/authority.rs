@@ -94,6 +94,12 @@ pub trait Authority: Send + Sync + 'static {
         false
     }
 
+    /// Whether a lease would pay for a demand now.
+    fn is_leased(&self, demand: &Demand, limits: &[LimitSpec], terms: &[LeaseSettings]) -> bool {
+        let _ = (demand, limits, terms);
+        false
+    }
+
     /// Whether it can charge [a part](Acquire::is_part) of a request, so that a retry of the whole does not charge that again.
     fn accepts_parts(&self) -> bool {
         false

@@ -243,17 +243,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
         down: &[Key],
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
-        let may_be_charged_in_part = |plan: &Plan| {
-            let limits = plan.limits().iter().map(|spec| &spec.limit);
-            plan.fails_closed()
-                || (plan.demands().len() > 1
-                    && WhenLate::of(limits, deadline.left(Instant::now())) == WhenLate::Charge)
-        };
         if down.is_empty() && self.record_in_background(planner, plan, deadline) {
             Ok(PlanStatus::Unreachable)
         } else if down.is_empty()
             && plan.has_best_effort()
-            && may_be_charged_in_part(plan)
+            && self.may_be_charged_in_part(plan, deadline)
             && !plan.only_peeks()
         {
             Box::pin(self.decide_beside_best_effort(planner, plan, deadline)).await

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::Demand;
 use tokio::time::{Instant, sleep};
@@ -143,6 +144,16 @@ impl<A: Authority, H: Host> Engine<A, H> {
             plan.copy_outcomes_from(&fallback);
         }
         Ok(status)
+    }
+
+    /// Whether some limits can stay charged while others are late: those that fail closed, or leases under a short timeout.
+    pub(super) fn may_be_charged_in_part(&self, plan: &Plan, deadline: Deadline) -> bool {
+        let limits = plan.limits().iter().map(|spec| &spec.limit);
+        let is_leased = |demand| self.authority.is_leased(demand, plan.limits(), plan.terms());
+        plan.fails_closed()
+            || (plan.demands().len() > 1
+                && WhenLate::of(limits, deadline.left(Instant::now())) == WhenLate::Charge
+                && plan.demands().iter().any(is_leased))
     }
 
     /// Leases, and limits that fail closed, may be charged without a late `best_effort` limit only if its local counter will have room.

@@ -154,6 +154,10 @@ impl Authority for ClusterAuthority {
         self.leases.as_ref().is_some_and(|leases| leases.decides_locally(demand, limits, settings))
     }
 
+    fn is_leased(&self, demand: &Demand, limits: &[LimitSpec], settings: &[LeaseSettings]) -> bool {
+        self.leases.as_ref().is_some_and(|leases| leases.is_leased(demand, limits, settings))
+    }
+
     fn health(&self) -> Result<(), String> {
         self.cluster.health()
     }
