@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
-use leasehold_decide::Usage;
+use leasehold_decide::{Decider as _, ResetTarget, Usage};
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
@@ -132,6 +132,32 @@ fn a_shared_quota_that_refused_one_large_cost_does_not_go_before_a_floods_own_li
 
         let (_, legal) = tokio::join!(
             join_all((0..120).map(|nth| send(nth / 12 * 100, "a".into(), 100))),
+            join_all((0..70).map(|nth| send(nth / 7 * 100 + nth % 7, nth.to_string(), 1)))
+        );
+
+        expect(legal.iter().all(|&is_allowed| is_allowed), (place, legal))
+    });
+}
+
+#[test]
+fn a_shared_limit_whose_lockout_was_reset_does_not_go_before_a_floods_own_limit() {
+    sweep(12, async |mut rng| {
+        let shared = "  - { name: all, limit: 1000/hour, block_for: 1h }";
+        let world = World::new(1, rng.below(u64::MAX), &(rules(&["limit: 200/hour"]) + shared));
+        let place = rng.index(world.processes.len());
+        let send = async |at_ms: u64, user: String, cost| {
+            pause(at_ms).await;
+            world.send(place, &Call::check(&user, cost)).await.is_allowed()
+        };
+        for user in 0..7 {
+            assert_eq!(send(0, format!("early-{user}"), 200).await, user < 5);
+        }
+        let all = ResetTarget { domain: "api", attributes: &[], rule: Some("all") };
+        world.processes[place].reset(all).await.expect("a reset");
+        assert_eq!([send(2_000, "a".into(), 200).await, send(0, "a".into(), 200).await], [true, false]);
+
+        let (_, legal) = tokio::join!(
+            join_all((0..120).map(|nth| send(nth / 12 * 100, "a".into(), 200))),
             join_all((0..70).map(|nth| send(nth / 7 * 100 + nth % 7, nth.to_string(), 1)))
         );
 

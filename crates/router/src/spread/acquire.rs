@@ -138,6 +138,14 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                 acquired,
                 self.router.host().now(),
             );
+        } else {
+            self.forget_lockouts(part);
+        }
+    }
+
+    fn forget_lockouts(&self, passed: &Part) {
+        if passed.limits.iter().any(|spec| spec.limit.block_for().is_some()) {
+            self.router.0.recent_refusals.lock().forget_lockouts(passed, self.router.host().now());
         }
     }
 
@@ -285,6 +293,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             join_all(rest.iter().map(complete)),
         )
         .await;
+        self.parts[..passed.len()].iter().for_each(|part| self.forget_lockouts(part));
         let earlier = passed.into_iter().map(Outcome::RolledBack);
         let mut outcomes: Vec<_> = earlier.chain([Outcome::Decided(denied)]).chain(later).collect();
         for (part, outcome) in self.parts.iter().zip(&mut outcomes) {

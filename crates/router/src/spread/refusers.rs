@@ -62,6 +62,15 @@ impl RecentRefusals {
         }
     }
 
+    /// Forgets the lockouts of a part that has passed. A reset, a refund or a rollback can end one early.
+    pub(super) fn forget_lockouts(&mut self, part: &Part, now: Time) {
+        for demand in &part.acquire.demands {
+            if self.lockout_seconds(part, demand, now) > 0 {
+                self.0[table_index(demand.key)].1 = now + REFUSAL_MARGIN;
+            }
+        }
+    }
+
     /// Sorts the parts that charge: those whose cost can never fit first, then known lockouts, other recent refusers, and
     /// slower limits, which run out sooner and lose less in a rollback. Large post-paid costs follow, whose debt would
     /// refuse others meanwhile, and then shapers, which return nothing. Refunds come last, because a request that finds
