@@ -300,7 +300,7 @@ impl Counter {
 
     fn perform(&mut self, operation: Operation, cost: u64, now: Stamp) -> Decision {
         if cost > 0 {
-            self.charged_at = now;
+            self.charged_at = self.charged_at.max(now);
         }
         self.limit.perform(operation, &mut self.state, now, TokenRequest::exactly(cost), Outstanding::NONE)
     }

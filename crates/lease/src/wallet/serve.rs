@@ -66,8 +66,8 @@ impl<L> Entry<L> {
         let Some(id) = leased.lease.filter(|_| leased.granted > 0) else { return };
         // The holder stops early, by a margin for clock drift.
         let mut lifetime = edge_lifetime(leased.lifetime.min(LIFETIME_MAX));
-        // The rest of the lease must reach the owner before it counts as spent there, unless the counter resets then.
-        if now < self.demand_inflated_until && leased.lifetime != edge_lifetime(leased.reset_after) {
+        // The rest of the lease must reach the owner before it counts as spent there.
+        if now < self.demand_inflated_until {
             lifetime.0 -= lifetime.0 / RETURN_TIME_DIVISOR;
         }
         let from = if planted::is(Bug::TtlFromReply) { now } else { in_flight.sent };
