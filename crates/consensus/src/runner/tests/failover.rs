@@ -152,7 +152,8 @@ async fn a_silent_leader_with_open_connections_is_replaced() {
     println!("a silent leader was replaced after {} ms", silent.elapsed().as_millis());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// On one thread. With two, the count of writes would depend on when the kernel preempts them.
+#[tokio::test]
 async fn the_heartbeats_of_all_groups_leave_together() {
     let cluster = Cluster::three_nodes_with_groups(GROUPS, |_| {}).await;
     await_leaders(&cluster).await;
