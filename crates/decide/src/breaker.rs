@@ -24,6 +24,8 @@ const OPEN_AFTER: Duration = Duration::from_millis(250);
 const ELECTION_MAX: Duration = Duration::from_secs(3);
 /// Probes overlap, so that a lost one delays closing by this interval and not by its timeout.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// Probing begins at most this often. An overloaded shard is late all the time, and a probe for each timeout would add to its load.
+const RESTART_INTERVAL: Duration = Duration::from_millis(100);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A probe that fails this quickly closes the breaker: the authority knows that it has no connection, answers at once, and
 /// recovers the moment it has one.
@@ -47,10 +49,16 @@ pub(crate) struct Breaker {
 struct Outage {
     /// When the request that timed out began.
     since: Instant,
-    opens_at: Instant,
+    first_probe_at: Instant,
     requested_since_probe: Arc<AtomicBool>,
     /// Ends when the shard answers.
     probes: JoinHandle<()>,
+}
+
+impl Outage {
+    fn is_over(&self, now: Instant) -> bool {
+        self.probes.is_finished() && now >= self.first_probe_at + RESTART_INTERVAL
+    }
 }
 
 impl Drop for Outage {
@@ -106,15 +114,15 @@ impl Breaker {
     /// A caller whose timeout is longer than the outage so far still waits, and so rides out a leader election.
     pub(crate) fn is_open(&self, shard: ShardId, timeout: Duration, now: Instant) -> bool {
         let mut outages = self.outages.lock();
-        outages.retain(|_, outage| !outage.probes.is_finished());
+        outages.retain(|_, outage| !outage.is_over(now));
         self.probing.store(!outages.is_empty(), Relaxed);
         outages.get(&shard).is_some_and(|outage| {
             outage.requested_since_probe.store(true, Relaxed);
-            now >= outage.opens_at && now >= outage.since + timeout.min(ELECTION_MAX)
+            now >= outage.first_probe_at + OPEN_AFTER && now >= outage.since + timeout.min(ELECTION_MAX)
         })
     }
 
-    /// Starts probing a shard after a request that began at `since` timed out, unless it is being probed already.
+    /// Starts probing a shard after a request that began at `since` timed out, unless it is being probed or just was.
     pub(crate) fn start_probing<A: Authority>(
         &self,
         authority: &Arc<A>,
@@ -122,8 +130,8 @@ impl Breaker {
         probe: Probe,
         since: Instant,
     ) {
-        let mut outages = self.outages.lock();
-        if outages.get(&shard).is_some_and(|outage| !outage.probes.is_finished()) {
+        let (now, mut outages) = (Instant::now(), self.outages.lock());
+        if outages.get(&shard).is_some_and(|outage| !outage.is_over(now)) {
             return;
         }
         let requested_since_probe = Arc::new(AtomicBool::new(false));
@@ -149,10 +157,7 @@ impl Breaker {
                 );
             }
         });
-        outages.insert(
-            shard,
-            Outage { since, opens_at: Instant::now() + OPEN_AFTER, requested_since_probe, probes },
-        );
+        outages.insert(shard, Outage { since, first_probe_at: now, requested_since_probe, probes });
         self.probing.store(true, Relaxed);
     }
 }

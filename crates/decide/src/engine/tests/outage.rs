@@ -15,6 +15,7 @@ const LATENCY: Duration = Duration::from_millis(2);
 struct Cluster {
     counters: SingleShard,
     down: Mutex<Vec<u64>>,
+    previews: Mutex<u32>,
 }
 
 impl Cluster {
@@ -60,6 +61,7 @@ impl Authority for Cluster {
         acquire: &Acquire,
         deadline: Option<Instant>,
     ) -> Result<ProposalReply, ProposeError> {
+        *self.previews.lock() += 1;
         self.reach(limits, acquire, deadline).await?;
         self.counters.preview(limits, terms, acquire, deadline).await
     }
@@ -83,7 +85,11 @@ fn cluster(on_unavailable: &str) -> ClusterEngine {
   - {{ name: ip, per: [ip], limit: 5/day, algorithm: sliding_log }}"
     );
     engine_with_authority(
-        Cluster { counters: SingleShard::new(Bounds::default()), down: Mutex::default() },
+        Cluster {
+            counters: SingleShard::new(Bounds::default()),
+            down: Mutex::default(),
+            previews: Mutex::default(),
+        },
         &rules,
     )
 }
@@ -165,6 +171,21 @@ async fn tiny_deadlines_do_not_open_the_breaker() {
         assert_eq!(timed(&engine, USER, LATENCY).await, (Verdict::Allowed, 1));
     }
     assert_eq!(admitted(&engine, USER, 9).await, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_that_is_always_late_gets_few_probes_and_its_outage_is_still_noticed() {
+    let engine = cluster("allow");
+    let late_for = async |ms| {
+        for _ in 0..ms {
+            timed(&engine, USER, LATENCY).await;
+        }
+    };
+    late_for(1_000).await;
+    assert_eq!(*engine.authority().previews.lock(), 10);
+    set_down_by_rate(&engine, &[USER_RATE]);
+    late_for(350).await;
+    assert_eq!(timed(&engine, USER, ENVOY_TIMEOUT).await, (Verdict::Allowed, 0));
 }
 
 #[tokio::test(start_paused = true)]
@@ -283,7 +304,11 @@ async fn usage_for_a_dead_shard_leaves_the_other_limits_of_its_call_exact() {
   - {{ name: ip, per: [ip], limit: 5/day, on_unavailable: {on_unavailable} }}"
         );
         let engine = engine_with_authority(
-            Cluster { counters: SingleShard::new(Bounds::default()), down: Mutex::default() },
+            Cluster {
+                counters: SingleShard::new(Bounds::default()),
+                down: Mutex::default(),
+                previews: Mutex::default(),
+            },
             &rules,
         );
         open_breaker(&engine).await;
