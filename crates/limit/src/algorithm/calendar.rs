@@ -95,12 +95,14 @@ fn first_date(unit: CalendarUnit, date: Date) -> Date {
 }
 
 fn next_date(unit: CalendarUnit, first: Date) -> Date {
-    first.saturating_add(match unit {
-        CalendarUnit::Minute | CalendarUnit::Hour | CalendarUnit::Day => 1.day(),
-        CalendarUnit::Week => 7.days(),
-        CalendarUnit::Month => 1.month(),
-        CalendarUnit::Year => 1.year(),
-    })
+    // Adding a span of months or years takes several times as long.
+    let last = match unit {
+        CalendarUnit::Minute | CalendarUnit::Hour | CalendarUnit::Day => first,
+        CalendarUnit::Week => first.saturating_add(6.days()),
+        CalendarUnit::Month => first.last_of_month(),
+        CalendarUnit::Year => first.last_of_year(),
+    };
+    last.tomorrow().unwrap_or(Date::MAX)
 }
 
 /// The second at which a date begins: its first midnight, or where clocks skip that, the step.
