@@ -135,7 +135,7 @@ const WORKSPACE_CRATES: &[Row] = &[
     Row {
         name: "front",
         layer: Layer::Library,
-        may_use: &["model", "connections", "observe", "limit", "shard", "decide", "wire", "identity"],
+        may_use: &["model", "connections", "observe", "limit", "shard", "decide", "task", "wire", "identity"],
     },
     Row {
         name: "service",
@@ -247,8 +247,8 @@ const TECHNOLOGIES: &[Technology] = &[
     },
     Technology {
         crates: &["hyper", "hyper-util"],
-        allowed_in: &["front", "identity", "chaos", "cli", "tests"],
-        why: "the server's listener; the gRPC connector; the load generator's and the tests' client",
+        allowed_in: &["front", "identity", "client", "chaos", "cli", "tests"],
+        why: "the server's listener; the gRPC connector and executor; the load generator's and the tests' client",
     },
     Technology {
         crates: &["serde-saphyr"],

@@ -8,6 +8,7 @@ mod address;
 mod backoff;
 mod connection;
 mod direct;
+mod executor;
 mod failover;
 mod pack;
 mod pending;
@@ -80,7 +81,7 @@ struct Shared {
     config: StreamConfig,
     edge: EdgeId,
     pending: Mutex<PendingRequests>,
-    /// Wakes the expiry task when a new request has the earliest deadline.
+    /// Wakes the expiry task when a request is due before its timer.
     earlier_deadline: Notify,
     /// Wakes the search for another node.
     request_expired: Notify,
@@ -239,9 +240,8 @@ impl Shared {
             Err(responder)
         } else {
             let mut pending = self.pending.lock();
-            let before = pending.next_deadline();
             let queued = pending.enqueue(id, traced, (Instant::now(), deadline), responder);
-            if pending.next_deadline() != before {
+            if pending.timer_is_late() {
                 self.earlier_deadline.notify_one();
             }
             queued
@@ -263,7 +263,7 @@ impl Shared {
     /// Fails requests as their deadlines pass.
     async fn expire(&self) {
         loop {
-            let next = self.pending.lock().next_deadline();
+            let next = self.pending.lock().set_timer();
             let passes = async {
                 match next {
                     Some(deadline) => sleep_until(deadline).await,

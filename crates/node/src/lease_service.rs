@@ -17,6 +17,7 @@ mod rule_messages;
 mod stream;
 mod sub_leaser;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -187,7 +188,7 @@ impl<O: Owners, L: SubLeaser> lease_service_server::LeaseService for LeaseServic
         let (_, extensions, requests) = request.into_parts();
         let allowed_domains = AllowedDomains::of(extensions.get());
         let handshake = Handshake::new(Arc::clone(&self.0), allowed_domains, requests, responses);
-        leasehold_task::spawn(handshake.run(permit));
+        leasehold_task::spawn(async { leasehold_task::repolling(pin!(handshake.run(permit))).await });
         let mut response = Response::new(ReceiverStream::new(received));
         if !self.0.owners.is_ready() {
             response.metadata_mut().insert(NOT_READY_HEADER, MetadataValue::from_static("true"));

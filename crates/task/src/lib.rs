@@ -1,7 +1,8 @@
-//! Tokio's spawn functions, compiled once, and [`Staggered`] attempts.
+//! Tokio's spawn functions, compiled once; [`Staggered`] attempts; and [`repolling`] for tasks that wake themselves.
 //!
 //! Tokio generates about 8 kB of code for each type of task. These functions box the task first, at the cost of one allocation.
 
+mod repoll;
 mod staggered;
 
 use std::any::Any;
@@ -11,6 +12,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::{JoinError, JoinHandle};
 use tokio_util::task::TaskTracker;
 
+pub use repoll::repolling;
 pub use staggered::Staggered;
 
 type AnyOutput = Box<dyn Any + Send>;

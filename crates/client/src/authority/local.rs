@@ -2,7 +2,7 @@
 
 use std::slice;
 
-use leasehold_decide::{LeaseSettings, LocalReply};
+use leasehold_decide::{Authority as _, LeaseSettings, LocalReply};
 use leasehold_lease::recall::RefillSpeed;
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Limit};
@@ -93,9 +93,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         terms: &[LeaseSettings],
     ) -> Option<LocalReply> {
         // Peek first: a hot key beside a cold one would otherwise be taken and put back for every request.
-        let lease_covers =
-            |demand| self.peek(demand, limits, terms).is_some_and(|(decision, _)| decision.allowed);
-        if !demands.iter().all(lease_covers) {
+        if !demands.iter().all(|demand| self.is_leased(demand, limits, terms)) {
             return None;
         }
         let now = self.holder.now();

@@ -12,6 +12,8 @@ use leasehold_wire::proto::leasehold::v1::lease_service_client::LeaseServiceClie
 use tokio::net::lookup_host;
 use tonic::transport::{Channel, Endpoint};
 
+use super::executor::ConnectionExecutor;
+
 /// After this timeout another address is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a silent connection is pinged.
@@ -116,6 +118,7 @@ impl Address {
         credentials: Option<&Credentials>,
     ) -> Result<Channel, ConnectFailure> {
         let endpoint = endpoint
+            .executor(ConnectionExecutor::start())
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(PING_EVERY)

@@ -471,10 +471,9 @@ impl Connection<'_> {
             if via == StreamChoice::Primary && pending.should_switch_node(&answer, now) {
                 return Err(Ended::NoOwner);
             }
-            let earliest_deadline = pending.next_deadline();
             let rollback = pending.take_rollback(via, &answer);
             let completed = pending.answered(via, answer, now);
-            if pending.next_deadline().is_some_and(|due| Some(due) < earliest_deadline) {
+            if pending.timer_is_late() {
                 // A report is due again.
                 self.shared.earlier_deadline.notify_one();
             }

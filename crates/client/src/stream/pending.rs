@@ -47,6 +47,8 @@ pub(super) struct PendingRequests {
     session: Arc<Session>,
     /// Keyed by tag, a serial number that the response echoes.
     open: Pending<Instant, OpenRequest>,
+    /// When the expiry task wakes by itself.
+    timer: Option<Instant>,
     /// Tags of open lease requests.
     leases: BTreeMap<RequestId, u64>,
     pub(super) queues: Queues,
@@ -138,6 +140,7 @@ impl PendingRequests {
             next_tag: 1,
             session: Session::new(session),
             open: Pending::default(),
+            timer: None,
             leases: BTreeMap::new(),
             queues: Queues::default(),
             unsent_watermarks: BTreeMap::new(),
@@ -372,7 +375,19 @@ impl PendingRequests {
         responders
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
+    /// When the expiry task must wake next. The timer stays if that request is answered: waking too early once costs less
+    /// than moving it for every request.
+    pub(super) fn set_timer(&mut self) -> Option<Instant> {
+        self.timer = self.next_deadline();
+        self.timer
+    }
+
+    /// Whether a request is due before the timer, so that the expiry task must be woken.
+    pub(super) fn timer_is_late(&self) -> bool {
+        self.next_deadline().is_some_and(|due| self.timer.is_none_or(|timer| due < timer))
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
         self.open.first_due().map(|(deadline, _)| deadline)
     }
 

@@ -19,7 +19,7 @@ use super::host::{NodeHost, group_id};
 use crate::peers::calls;
 
 pub(super) async fn run(router: Router<NodeHost>, stop: CancellationToken) {
-    stop.run_until_cancelled(deliver_all(&router)).await;
+    stop.run_until_cancelled(leasehold_task::repolling(pin!(deliver_all(&router)))).await;
     router.stop();
 }
 

@@ -14,6 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::CallError;
+use super::Kind;
 use super::delay::PeerDelay;
 use super::frame::{Frame, FrameError};
 use super::round_trip::Pings;
@@ -51,9 +52,25 @@ pub(super) struct Queue {
 /// A frame, which holds queue capacity until it is written.
 pub(super) struct Queued {
     frame: Frame,
+    flush: Flush,
     /// When it may be written; none: at once.
     due: Option<Instant>,
     _permit: Option<OwnedSemaphorePermit>,
+}
+
+/// When a frame that is alone in its queue is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flush {
+    Now,
+    /// After the other tasks that are ready have run. That costs a system call, and often wakes a second thread.
+    AfterYield,
+}
+
+impl Flush {
+    /// For a call or its reply. Many groups send their appends and heartbeats at once, each from its own task.
+    pub(super) fn of(kind: Kind) -> Self {
+        if kind == Kind::APPEND { Self::AfterYield } else { Self::Now }
+    }
 }
 
 impl Queue {
@@ -63,22 +80,22 @@ impl Queue {
     }
 
     /// Queues a frame if there is room now.
-    pub(super) fn try_send(&self, frame: Frame) -> Result<(), CallError> {
+    pub(super) fn try_send(&self, frame: Frame, flush: Flush) -> Result<(), CallError> {
         let permit = Arc::clone(&self.capacity).try_acquire_many_owned(kib(&frame));
         let permit = Some(permit.map_err(|_| CallError::Overloaded)?);
-        self.sender.try_send(Queued { frame, due: self.delay.due(), _permit: permit }).map_err(|error| {
-            match error {
+        self.sender.try_send(Queued { frame, flush, due: self.delay.due(), _permit: permit }).map_err(
+            |error| match error {
                 mpsc::error::TrySendError::Full(_) => CallError::Overloaded,
                 mpsc::error::TrySendError::Closed(_) => CallError::Unreachable,
-            }
-        })
+            },
+        )
     }
 
     /// Queues a frame when there is room.
-    pub(super) async fn send(&self, frame: Frame) -> Result<(), ConnectionError> {
+    pub(super) async fn send(&self, frame: Frame, flush: Flush) -> Result<(), ConnectionError> {
         let permit = Arc::clone(&self.capacity).acquire_many_owned(kib(&frame)).await;
         let permit = Some(permit.map_err(|_| ConnectionError::Closed)?);
-        let queued = Queued { frame, due: self.delay.due(), _permit: permit };
+        let queued = Queued { frame, flush, due: self.delay.due(), _permit: permit };
         self.sender.send(queued).await.map_err(|_| ConnectionError::Closed)
     }
 }
@@ -176,7 +193,7 @@ pub(super) async fn write_frames(
                 let now = Instant::now();
                 next_ping = now + PING_EVERY;
                 pings.sent(now);
-                batch.push(Queued { frame: Frame::Ping, due: delay.due(), _permit: None });
+                batch.push(Queued { frame: Frame::Ping, flush: Flush::Now, due: delay.due(), _permit: None });
             }
         }
         let mut frames = 0;
@@ -204,6 +221,9 @@ pub(super) async fn write_frames(
 
 /// Yields so that other tasks can queue frames, which puts the heartbeats of many groups into one write.
 async fn fill_batch(queue: &mut mpsc::Receiver<Queued>, batch: &mut Vec<Queued>) {
+    if matches!(batch[..], [Queued { flush: Flush::Now, .. }]) {
+        return;
+    }
     tokio::task::yield_now().await;
     while batch.len() < BATCH_FRAMES_MAX {
         let Ok(queued) = queue.try_recv() else { break };

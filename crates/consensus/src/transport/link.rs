@@ -17,7 +17,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::connection::{ConnectionError, FrameReader, Keepalive, Queue, write_frames};
+use super::connection::{ConnectionError, Flush, FrameReader, Keepalive, Queue, write_frames};
 use super::delay::PeerDelay;
 use super::frame::Frame;
 use super::handshake::{self, HandshakeError};
@@ -180,7 +180,7 @@ impl Connection {
         self.register(id, sender)?;
         let _guard = CallGuard { connection: self, id };
         let deadline_ms = u32::try_from(within.as_millis()).unwrap_or(u32::MAX);
-        self.queue.try_send(Frame::Call { id, kind, group, deadline_ms, payload })?;
+        self.queue.try_send(Frame::Call { id, kind, group, deadline_ms, payload }, Flush::of(kind))?;
         match timeout(within, answer).await {
             Ok(answer) => answer.unwrap_or(Err(CallError::Lost)),
             Err(_) => Err(CallError::Deadline),

@@ -4,6 +4,7 @@
 //! left unread. Replies can be out of order.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use leasehold_model::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::connection::{ConnectionError, FrameReader, Queue, write_frames};
+use super::connection::{ConnectionError, Flush, FrameReader, Queue, write_frames};
 use super::frame::{Frame, FrameError};
 use super::net::{TcpListener, TcpStream};
 use super::stream::{ReadHalf, SecureStream};
@@ -66,7 +67,8 @@ pub(super) async fn accept(inner: Arc<Inner>, listener: TcpListener, limits: Con
                     let (inner, non_members) = (Arc::clone(&inner), Arc::clone(&non_members));
                     leasehold_task::spawn(async move {
                         let _permit = permit;
-                        serve(inner, stream, slot, non_members).await;
+                        // Its reader wakes its writer for every call that is answered at once.
+                        leasehold_task::repolling(pin!(serve(inner, stream, slot, non_members))).await;
                     });
                 }
                 Err(error) => {
@@ -136,7 +138,7 @@ async fn receive(
             match pieces.take(std::mem::take(payload), Instant::now()) {
                 Ok(Some(whole)) => (*kind, *payload) = whole,
                 taken => match queue
-                    .send(Frame::Reply { id: *id, outcome: taken.map(|_| bytes::Bytes::new()) })
+                    .send(Frame::Reply { id: *id, outcome: taken.map(|_| bytes::Bytes::new()) }, Flush::Now)
                     .await
                 {
                     Ok(()) => continue,
@@ -160,7 +162,7 @@ async fn receive(
             Ok(Frame::Reply { .. } | Frame::Pong) => return FrameError::Malformed.into(),
             Err(error) => return error,
         };
-        if queue.send(answer).await.is_err() {
+        if queue.send(answer, Flush::Now).await.is_err() {
             return ConnectionError::Closed;
         }
     }
@@ -198,10 +200,10 @@ async fn answer(
     };
     // The connection may have ended: then nobody waits for the answer.
     let _ = queue
-        .send(Frame::Reply {
-            id,
-            outcome: outcome.and_then(|payload| check_reply_size(kind, group, payload)),
-        })
+        .send(
+            Frame::Reply { id, outcome: outcome.and_then(|payload| check_reply_size(kind, group, payload)) },
+            Flush::of(kind),
+        )
         .await;
 }
 

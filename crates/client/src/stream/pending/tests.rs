@@ -140,6 +140,20 @@ fn batches_respect_the_in_flight_limit() {
 }
 
 #[test]
+fn the_expiry_task_is_woken_only_for_a_deadline_before_its_timer() {
+    let (mut pending, now) = pending();
+    enqueue_lease(&mut pending, 1, later(now, 5));
+    assert!(pending.timer_is_late());
+    assert_eq!(pending.set_timer(), Some(later(now, 5)));
+    let sent = pending.next_batch(StreamChoice::Primary, 1, now).unwrap();
+    pending.answered(StreamChoice::Primary, answer(sent.asks[0].tag), now);
+    enqueue_lease(&mut pending, 2, later(now, 6));
+    assert!(!pending.timer_is_late());
+    enqueue_lease(&mut pending, 3, later(now, 4));
+    assert!(pending.timer_is_late());
+}
+
+#[test]
 fn an_expired_request_is_never_resent_but_still_counts_as_in_flight() {
     let (mut pending, now) = pending();
     enqueue_lease(&mut pending, 1, later(now, 1));
