@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use leasehold_limit::check::Source;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{expect, sweep, sweep_with};
+use crate::{ALGORITHMS, expect, sweep, sweep_with};
 
 fn bucket(rate: u64, burst: u64) -> String {
     rules(&[&format!("limit: {rate}/s, burst: {burst}")])
@@ -143,5 +143,29 @@ fn windows_admit_nearly_as_much_as_at_one_node() {
             100 * admitted >= percent_min * expected,
             (algorithm, percent, rate, is_hurried, processes.len(), admitted, expected),
         )
+    });
+}
+
+/// Under a sliding log, usage that is reported late in the first window, while much is left, still counts in the second.
+#[test]
+fn a_steady_caller_near_its_limit_is_never_refused() {
+    sweep_with(24, &[186], async |mut rng| {
+        let (n, (commit_ms, percent)) = (rng.pick(&[100, 400, 1_200]), rng.pick(&[(1, 93), (5, 90)]));
+        let algorithm = if rng.one_in(3) { "sliding_log" } else { rng.pick(&ALGORITHMS) };
+        let rules = rules(&[&format!("limit: {n}/s, algorithm: {algorithm}")]);
+        let world = World::new(1, rng.below(u64::MAX), &rules);
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        let processes = rng.pick(&[&[0][..], &[0, 1, 2], &[0, 1, 2, 3, 4, 5]]);
+        let call = if rng.one_in(2) { Call::check("a", 1).hurried() } else { Call::check("a", 1) };
+        let rate = n * percent / 100;
+        let is_refused = async |(nth, process): (u64, usize)| {
+            pause(nth * 1_000 / rate).await;
+            u64::from(!world.send(process, &call).await.is_allowed())
+        };
+
+        let calls = (0..3 * rate).map(|nth| (nth, rng.pick(processes)));
+        let refused: u64 = join_all(calls.map(is_refused)).await.iter().sum();
+
+        expect(refused == 0, (algorithm, n, commit_ms, percent, processes, refused))
     });
 }

@@ -124,7 +124,7 @@ impl<U: Upstream> Holder<U> {
         let wallet = |number: u128| {
             Wallet::new(edge, session | number, stripe_settings)
                 .shrinking(|policy: &LeasePolicy| RefillSpeed::of(&policy.spec.limit))
-                .with_lag_tolerance(|policy| policy.spec.limit.lag_tolerance())
+                .with_lag_tolerance(|policy| &policy.spec.limit)
                 .without_partial_charges()
         };
         let wallets: Vec<_> = (0..=STRIPES_MASK).map(wallet).collect();

@@ -38,14 +38,15 @@ mod waiters;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use leasehold_limit::Decision;
-use leasehold_model::{BootTime, Key, Nanos, RequestId};
+use leasehold_limit::{Decision, Limit};
+use leasehold_model::{BootTime, Key, RequestId};
 
 pub use self::answer::{
     Answer, CheckOutcome, Event, LeaseBalance, Outgoing, SubLeaseOutcome, TokenSource, Totals,
 };
 use self::entry::{Entry, NextStep, Shared};
 use self::replies::Replies;
+use self::sizing::Lag;
 pub use self::sizing::Settings;
 pub use self::waiters::Ticket;
 
@@ -75,7 +76,7 @@ pub struct Wallet<L> {
     /// See [`Wallet::shrinking`].
     refill_speed: fn(&L) -> RefillSpeed,
     /// See [`Wallet::with_lag_tolerance`].
-    lag_tolerance: fn(&L) -> Nanos,
+    limit_of: Option<fn(&L) -> &Limit>,
 }
 
 impl<L: Clone> Wallet<L> {
@@ -107,7 +108,7 @@ impl<L: Clone> Wallet<L> {
             in_flight_keys: BTreeMap::new(),
             replies: Replies::default(),
             refill_speed: |_| RefillSpeed::Fast,
-            lag_tolerance: |_| Nanos::MAX,
+            limit_of: None,
         }
     }
 
@@ -118,11 +119,11 @@ impl<L: Clone> Wallet<L> {
         Self { refill_speed, ..self }
     }
 
-    /// Keeps leases short beside their limit's [lag tolerance](leasehold_limit::Limit::lag_tolerance). Spent tokens refill
+    /// Keeps leases short beside their limit's [lag tolerance](Limit::lag_tolerance). Spent tokens refill
     /// only once they are reported, so with longer leases callers within the limit are refused.
     #[must_use]
-    pub fn with_lag_tolerance(self, lag_tolerance: fn(&L) -> Nanos) -> Self {
-        Self { lag_tolerance, ..self }
+    pub fn with_lag_tolerance(self, limit_of: fn(&L) -> &Limit) -> Self {
+        Self { limit_of: Some(limit_of), ..self }
     }
 
     /// Denies a multi-token request that no lease covers, for a caller that then makes an exact check. By default the
@@ -527,11 +528,12 @@ impl<L: Clone> Wallet<L> {
     fn ensure_entry(&mut self, key: Key, limit: &L, now: BootTime) -> bool {
         let refill_speed = (self.refill_speed)(limit);
         let refills_slowly = refill_speed == RefillSpeed::Slow;
+        let lag = self.limit_of.map_or(Lag::HARMLESS, |limit_of| Lag::of(limit_of(limit)));
         if let Some(entry) = self.keys.get_mut(&key) {
             entry.limit = limit.clone();
             entry.is_limit_outdated = false;
             entry.refills_slowly = refills_slowly;
-            entry.lag_tolerance = (self.lag_tolerance)(limit);
+            entry.lag = lag;
             return true;
         }
         if self.keys.len() >= self.shared.settings.keys_max {
@@ -540,7 +542,7 @@ impl<L: Clone> Wallet<L> {
         let Some(held) = self.cell_allocator.allocate(key) else { return false };
         let mut entry = Entry::new(limit.clone(), held, now);
         entry.refills_slowly = refills_slowly;
-        entry.lag_tolerance = (self.lag_tolerance)(limit);
+        entry.lag = lag;
         if refill_speed == RefillSpeed::Medium {
             // For a while, size the new key's leases by what its counter has left.
             entry.expect_scarcity(now);

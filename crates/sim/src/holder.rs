@@ -73,7 +73,7 @@ impl Holder {
             // `shrinking` sizes the leases of slowly refilling limits by what their counter has left.
             wallet: Wallet::new(EdgeId(session), session, settings)
                 .shrinking(|spec: &Rc<LimitSpec>| RefillSpeed::of(&spec.limit))
-                .with_lag_tolerance(|spec| spec.limit.lag_tolerance()),
+                .with_lag_tolerance(|spec| &spec.limit),
             waiting: BTreeMap::new(),
             children: BTreeMap::new(),
             child_responses: BTreeMap::new(),

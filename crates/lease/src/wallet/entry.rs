@@ -13,7 +13,7 @@ use super::demand::{self, Demand, TIME_CONSTANT};
 use super::in_flight::InFlight;
 use super::leases::Leases;
 use super::serve::after;
-use super::sizing::{self, HELD_LEASES_MAX, SCARCE_LEASE_DIVISOR, SCARCITY_DURATION, Settings};
+use super::sizing::{HELD_LEASES_MAX, Lag, SCARCITY_DURATION, Settings};
 use super::waiters::{Requester, Waiter, Waiters};
 use crate::cells::CellHandle;
 use crate::recall::PROVISIONAL;
@@ -89,8 +89,7 @@ pub(super) struct Entry<L> {
     pub(super) retry_at: BootTime,
     /// The limit refills slowly, so its tokens are always scarce.
     pub(super) refills_slowly: bool,
-    /// See [`Limit::lag_tolerance`](leasehold_limit::Limit::lag_tolerance).
-    pub(super) lag_tolerance: Nanos,
+    pub(super) lag: Lag,
     /// The rules have changed since `limit` was set. No tokens are held, so the next check misses and brings the new one.
     pub(super) is_limit_outdated: bool,
     /// Until when tokens count as scarce, even if the limit does not refill slowly.
@@ -137,7 +136,7 @@ impl<L> Entry<L> {
             denied_until: BootTime(0),
             retry_at: BootTime(0),
             refills_slowly: false,
-            lag_tolerance: Nanos::MAX,
+            lag: Lag::HARMLESS,
             is_limit_outdated: false,
             scarce_until: BootTime(0),
             demand_inflated_until: BootTime(0),
@@ -339,12 +338,7 @@ impl<L> Entry<L> {
         }
         let target = shared.settings.target(rate, self.round_trip(shared), !self.children.is_empty());
         let scarce = self.refills_slowly || now < self.scarce_until;
-        let remaining = self.owner_state.remaining;
-        target.min(if scarce {
-            remaining / SCARCE_LEASE_DIVISOR
-        } else {
-            sizing::held_max(rate, self.lag_tolerance, remaining, self.round_trip(shared))
-        })
+        target.min(self.lag.held_max(rate, self.owner_state.remaining, self.round_trip(shared), scarce))
     }
 
     /// Tokens needed to reach the target, not counting those that expire before a response could arrive. The first

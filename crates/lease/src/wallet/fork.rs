@@ -26,7 +26,7 @@ impl<L: Clone> Clone for Wallet<L> {
             replies,
             cell_allocator,
             refill_speed,
-            lag_tolerance,
+            limit_of,
         } = self;
         let cell_allocator = cell_allocator.clone();
         let copied = |(&key, entry): (&Key, &Entry<L>)| {
@@ -48,7 +48,7 @@ impl<L: Clone> Clone for Wallet<L> {
             replies: replies.clone(),
             cell_allocator,
             refill_speed: *refill_speed,
-            lag_tolerance: *lag_tolerance,
+            limit_of: *limit_of,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! A holder's lease sizes, water marks and retry intervals, as functions of demand and round-trip time.
 
+use leasehold_limit::{Algorithm, Limit};
 use leasehold_model::{BootTime, Nanos};
 
 use super::demand;
@@ -49,11 +50,17 @@ impl Default for Settings {
 /// The most leases per key. At the bound, the holder requests only the tokens that it needs immediately.
 pub(super) const HELD_LEASES_MAX: usize = 8;
 /// While tokens are scarce, a holder keeps at most this fraction (1/n) of what the owner has left.
-pub(super) const SCARCE_LEASE_DIVISOR: u64 = 8;
+const SCARCE_LEASE_DIVISOR: u64 = 8;
 /// A lease covers the demand of at most this fraction (1/n) of its limit's lag tolerance.
 const LEASE_LAG_DIVISOR: u64 = 5;
 /// A lease below this fraction (1/n) of what the owner has left may cover longer.
 const SMALL_LEASE_DIVISOR: u64 = 16;
+/// The same under a sliding log.
+const SMALL_LOG_LEASE_DIVISOR: u64 = 64;
+/// That cuts no lease below the demand of this many round trips, because on a slow disk each miss is late.
+const LOG_LEASE_ROUND_TRIPS: u64 = 12;
+/// A lease of fewer tokens saves no call to the owner.
+const USEFUL_LEASE_MIN: u64 = 2;
 /// The longest round trip, with its commit, to an owner in the same region.
 const NEAR_ROUND_TRIP: Nanos = Nanos::from_millis(20);
 /// How long tokens count as scarce after a sign of it.
@@ -112,12 +119,42 @@ impl Settings {
     }
 }
 
-/// The most tokens to hold, so that all holders of a counter that is not overloaded hold a small part of its capacity.
-pub(super) fn held_max(rate: MilliRate, lag_tolerance: Nanos, remaining: u64, round_trip: Nanos) -> u64 {
-    // A miss at a distant owner is late, so there a lease has to outlast the request for the next one.
-    let for_distance = round_trip.0.saturating_sub(NEAR_ROUND_TRIP.0).saturating_mul(4);
-    let covered = Nanos((lag_tolerance.0 / LEASE_LAG_DIVISOR).max(for_distance));
-    demand::tokens_during(rate, covered).max(remaining / SMALL_LEASE_DIVISOR).max(2)
+/// What usage that is reported late costs the callers of a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Lag {
+    /// See [`Limit::lag_tolerance`].
+    tolerance: Nanos,
+    /// A sliding log dates usage by its report. That refuses callers a whole window later, however much was left at the time.
+    is_log: bool,
+}
+
+impl Lag {
+    pub(super) const HARMLESS: Self = Self { tolerance: Nanos::MAX, is_log: false };
+
+    pub(super) fn of(limit: &Limit) -> Self {
+        Self { tolerance: limit.lag_tolerance(), is_log: matches!(limit.algorithm(), Algorithm::SlidingLog) }
+    }
+
+    /// The most tokens to hold, so that all holders of a counter that is not overloaded hold a small part of its capacity.
+    pub(super) fn held_max(self, rate: MilliRate, remaining: u64, round_trip: Nanos, is_scarce: bool) -> u64 {
+        let short_or_small = |covered_min: u64, small_divisor: u64| {
+            let covered = Nanos((self.tolerance.0 / LEASE_LAG_DIVISOR).max(covered_min));
+            demand::tokens_during(rate, covered).max(remaining / small_divisor)
+        };
+        let most = if is_scarce {
+            remaining / SCARCE_LEASE_DIVISOR
+        } else {
+            // A miss at a distant owner is late, so there a lease has to outlast the request for the next one.
+            let for_distance = round_trip.0.saturating_sub(NEAR_ROUND_TRIP.0).saturating_mul(4);
+            short_or_small(for_distance, SMALL_LEASE_DIVISOR).max(USEFUL_LEASE_MIN)
+        };
+        if !self.is_log {
+            return most;
+        }
+        let of_log =
+            short_or_small(round_trip.0.saturating_mul(LOG_LEASE_ROUND_TRIPS), SMALL_LOG_LEASE_DIVISOR);
+        if of_log < USEFUL_LEASE_MIN { 0 } else { most.min(of_log) }
+    }
 }
 
 /// The time of the next attempt, after `tries` retries of which the last was at `sent`.
