@@ -2,6 +2,7 @@
 //!
 //! Its socket and a stream's request body wake each other for every message. As tasks of their own, they would wake a second thread too.
 
+use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 
 use futures_util::future::BoxFuture;
@@ -16,7 +17,9 @@ pub(super) struct ConnectionExecutor(mpsc::UnboundedSender<BoxFuture<'static, ()
 impl ConnectionExecutor {
     pub(super) fn start() -> Self {
         let (sender, parts) = mpsc::unbounded_channel();
-        let parts = UnboundedReceiverStream::new(parts).for_each_concurrent(None, |part| part).boxed();
+        // As in a task of its own, a panic ends only that part, and the channel can reconnect.
+        let run = |part: BoxFuture<'static, ()>| AssertUnwindSafe(part).catch_unwind().map(drop);
+        let parts = UnboundedReceiverStream::new(parts).for_each_concurrent(None, run).boxed();
         leasehold_task::spawn(async { leasehold_task::repolling(pin!(parts)).await });
         Self(sender)
     }
