@@ -26,6 +26,8 @@ const ELECTION_MAX: Duration = Duration::from_secs(3);
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// Probing begins at most this often. An overloaded shard is late all the time, and a probe for each timeout would add to its load.
 const RESTART_INTERVAL: Duration = Duration::from_millis(100);
+const _: () =
+    assert!(RESTART_INTERVAL.as_nanos() <= OPEN_AFTER.as_nanos(), "an answered probe must not open it");
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A probe that fails this quickly closes the breaker: the authority knows that it has no connection, answers at once, and
 /// recovers the moment it has one.

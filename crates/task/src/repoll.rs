@@ -14,7 +14,9 @@ use futures_util::task::AtomicWaker;
 /// Polls in a row. Beyond, the task yields to the others.
 const POLLS_MAX: usize = 8;
 
-/// Runs `future`, and polls it again at once if it is woken during a poll. [`tokio::task::yield_now`] still yields.
+/// Runs `future`, and polls it again at once if it is woken during a poll.
+///
+/// [`tokio::task::yield_now`] still yields, unless something else wakes the future during that poll.
 pub async fn repolling<F: Future>(mut future: Pin<&mut F>) -> F::Output {
     let wakeup = Arc::new(Wakeup::default());
     let waker = Waker::from(Arc::clone(&wakeup));
