@@ -10,6 +10,8 @@ mod connection;
 mod direct;
 mod executor;
 mod failover;
+#[doc(hidden)]
+pub mod network;
 mod pack;
 mod pending;
 mod picker;
@@ -42,6 +44,7 @@ use crate::{
     AnswerSender, KeySamples, LeaseError, Upstream, UpstreamAnswer, UpstreamRequest, UpstreamUnavailable,
 };
 pub use address::{Address, AddressError};
+use network::{Grpc, Network};
 use pack::Operation;
 use pending::{PendingRequests, Responder};
 pub use rules::KnownRules;
@@ -79,6 +82,7 @@ pub struct NodeStream {
 #[derive(Debug)]
 struct Shared {
     config: StreamConfig,
+    network: Box<dyn Network>,
     edge: EdgeId,
     pending: Mutex<PendingRequests>,
     /// Wakes the expiry task when a request is due before its timer.
@@ -107,13 +111,22 @@ impl NodeStream {
     /// Without an address, or outside a tokio runtime.
     #[must_use]
     pub fn open(config: StreamConfig) -> Self {
+        let network = Box::new(Grpc(config.credentials.clone()));
+        Self::open_on(config, network)
+    }
+
+    /// As [`Self::open`], for the simulator. This is not a stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn open_on(config: StreamConfig, network: Box<dyn Network>) -> Self {
         assert!(!config.addresses.is_empty(), "a stream needs an address");
         let stop = CancellationToken::new();
         let shared = Arc::new(Shared {
             status: ConnectionStatus::new(config.addresses.len(), Instant::now()),
             config,
-            edge: EdgeId(rand::random()),
-            pending: Mutex::new(PendingRequests::new(rand::random())),
+            edge: EdgeId(network.random()),
+            pending: Mutex::new(PendingRequests::new(network.random())),
+            network,
             earlier_deadline: Notify::new(),
             request_expired: Notify::new(),
             round_trip_ns: AtomicU64::new(0),
@@ -129,7 +142,9 @@ impl NodeStream {
         let running = Arc::clone(&shared);
         *shared.task.lock() = Some(tokio::spawn(async move {
             let stop = running.stop.clone();
+            // Answers that have arrived are read before their requests expire.
             tokio::select! {
+                biased;
                 () = stop.cancelled() => {}
                 () = connection::run(&running) => {}
                 () = direct::run(&running) => {}
@@ -251,6 +266,11 @@ impl Shared {
         }
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "takes some random bits")]
+    fn random(&self) -> u16 {
+        self.network.random() as u16
+    }
+
     /// The identity in the current certificate.
     fn identity(&self) -> Option<Arc<Name>> {
         self.config.credentials.as_ref()?.name()
@@ -271,6 +291,7 @@ impl Shared {
                 }
             };
             tokio::select! {
+                biased;
                 () = passes => {}
                 () = self.earlier_deadline.notified() => continue,
             }

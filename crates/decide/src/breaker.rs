@@ -177,6 +177,7 @@ async fn probe_until_answered<A: Authority>(
         let mut next = std::pin::pin!(sleep(PROBE_INTERVAL));
         loop {
             tokio::select! {
+                biased;
                 Some(answered) = pending.join_next() => {
                     if let Ok(Some(answered)) = answered {
                         return answered;

@@ -6,6 +6,7 @@
 
 mod allowed_domains;
 mod broker;
+mod events;
 mod handshake;
 mod meters;
 mod names;
@@ -21,6 +22,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::BoxStream;
 use leasehold_decide::TopKeys;
 use leasehold_model::NodeId;
 use leasehold_wire::lease::NOT_READY_HEADER;
@@ -38,7 +41,7 @@ pub(crate) use broker::Broker;
 use handshake::Handshake;
 pub(crate) use meters::SidecarStreamMeters;
 pub(crate) use names::{EdgeNames, printable_name};
-pub(crate) use owners::{HomeShards, Owners};
+pub use owners::{HomeShards, Owners};
 use relay::Relay;
 pub(crate) use sub_leaser::{NoSubLeases, SubLeaseRequest, SubLeaser};
 
@@ -57,6 +60,11 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// How often the shards' leaders are looked up for sidecars. Until a sidecar learns of a change, its checks are forwarded.
 const LEADERS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The messages from a sidecar.
+pub type Requests = BoxStream<'static, Result<proto::LeaseRequest, Status>>;
+/// The messages to a sidecar.
+pub type ResponseStream = ReceiverStream<Result<proto::LeaseResponse, Status>>;
 
 /// What the lease service needs to know about its node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -167,16 +175,9 @@ impl<O: Owners, L: SubLeaser> LeaseService<O, L> {
             }
         }
     }
-}
 
-#[tonic::async_trait]
-impl<O: Owners, L: SubLeaser> lease_service_server::LeaseService for LeaseService<O, L> {
-    type LeaseStream = ReceiverStream<Result<proto::LeaseResponse, Status>>;
-
-    async fn lease(
-        &self,
-        request: Request<Streaming<proto::LeaseRequest>>,
-    ) -> Result<Response<Self::LeaseStream>, Status> {
+    /// Serves a new stream on a task of its own.
+    pub(crate) fn accept(&self, request: Request<Requests>) -> Result<Response<ResponseStream>, Status> {
         if self.0.draining.is_cancelled() {
             return Err(Status::unavailable("the node is shutting down; try another one"));
         }
@@ -194,5 +195,17 @@ impl<O: Owners, L: SubLeaser> lease_service_server::LeaseService for LeaseServic
             response.metadata_mut().insert(NOT_READY_HEADER, MetadataValue::from_static("true"));
         }
         Ok(response)
+    }
+}
+
+#[tonic::async_trait]
+impl<O: Owners, L: SubLeaser> lease_service_server::LeaseService for LeaseService<O, L> {
+    type LeaseStream = ResponseStream;
+
+    async fn lease(
+        &self,
+        request: Request<Streaming<proto::LeaseRequest>>,
+    ) -> Result<Response<ResponseStream>, Status> {
+        self.accept(request.map(|requests| requests.boxed()))
     }
 }

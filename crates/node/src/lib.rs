@@ -19,6 +19,8 @@ mod metrics;
 mod node;
 mod renamed;
 mod rules;
+#[doc(hidden)]
+pub mod simulation;
 pub mod snapshot;
 #[cfg(test)]
 mod testing;

@@ -163,7 +163,7 @@ impl RulesInForce {
     }
 
     /// Registers the metrics of a set that is about to be activated.
-    fn with_meters(&self, book: RuleBook, region: Option<Region>) -> ActiveRules {
+    pub(crate) fn with_meters(&self, book: RuleBook, region: Option<Region>) -> ActiveRules {
         ActiveRules { meters: self.metrics.meters(&book), book: Arc::new(book), region }
     }
 
@@ -186,7 +186,7 @@ impl RulesInForce {
         version
     }
 
-    fn swap(&self, next: ActiveRules) -> RulesVersion {
+    pub(crate) fn swap(&self, next: ActiveRules) -> RulesVersion {
         let version = next.book.version;
         let next = Arc::new(next);
         let old = self.history.activate(Arc::clone(&next));

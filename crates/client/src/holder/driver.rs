@@ -30,6 +30,7 @@ pub(super) async fn run<U: Upstream>(
     loop {
         let sleep_for = shared.schedule_wake();
         tokio::select! {
+            biased;
             _ = answered.recv_many(&mut answers, ANSWERS_MAX) => {}
             Some(notice) = async { Some(notices.as_mut()?.recv().await) } => match notice {
                 Ok(notice) => drop(shared.notify(notice)),

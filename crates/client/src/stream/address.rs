@@ -7,8 +7,6 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use leasehold_identity::{Callee, Connector, Credentials};
-use leasehold_wire::lease::RESPONSE_BYTES_MAX;
-use leasehold_wire::proto::leasehold::v1::lease_service_client::LeaseServiceClient;
 use tokio::net::lookup_host;
 use tonic::transport::{Channel, Endpoint};
 
@@ -88,14 +86,6 @@ impl fmt::Display for Address {
 }
 
 impl Address {
-    pub(super) async fn connect(
-        &self,
-        credentials: Option<&Credentials>,
-    ) -> Result<LeaseServiceClient<Channel>, ConnectFailure> {
-        Ok(LeaseServiceClient::new(self.channel(credentials).await?)
-            .max_decoding_message_size(RESPONSE_BYTES_MAX))
-    }
-
     pub(crate) async fn channel(&self, credentials: Option<&Credentials>) -> Result<Channel, ConnectFailure> {
         let named = Endpoint::from_shared(self.to_string())?;
         // A name's addresses are tried in order until one accepts, which a frozen node does too. So begin at random.

@@ -21,7 +21,7 @@ impl Backoff {
     }
 
     /// The next delay, with jitter.
-    pub(super) fn next(&mut self, random: u8) -> Duration {
+    pub(super) fn next(&mut self, random: u16) -> Duration {
         let due = self.bounds.start().saturating_mul(1 << self.failures.min(16)).min(*self.bounds.end());
         self.failures = self.failures.saturating_add(1);
         jitter(due, random)
@@ -29,8 +29,8 @@ impl Backoff {
 }
 
 /// Scales `due` to between 50 % and 100 %, so that clients do not retry in lockstep.
-pub(super) fn jitter(due: Duration, random: u8) -> Duration {
-    due / 2 + due / 2 * u32::from(random) / 255
+pub(super) fn jitter(due: Duration, random: u16) -> Duration {
+    due / 2 + due / 2 * u32::from(random) / u32::from(u16::MAX)
 }
 
 #[cfg(test)]
@@ -42,15 +42,15 @@ mod tests {
     #[test]
     fn delays_double_up_to_the_cap_and_reset_after_a_connection() {
         let mut backoff = Backoff::new(FIRST..=Duration::from_secs(2));
-        let millis: Vec<_> = (0..8).map(|_| backoff.next(255).as_millis()).collect();
+        let millis: Vec<_> = (0..8).map(|_| backoff.next(u16::MAX).as_millis()).collect();
         assert_eq!(millis, [50, 100, 200, 400, 800, 1_600, 2_000, 2_000]);
         backoff.reset();
-        assert_eq!(backoff.next(255), FIRST);
+        assert_eq!(backoff.next(u16::MAX), FIRST);
     }
 
     #[test]
     fn jitter_scales_a_delay_between_half_and_full() {
         assert_eq!(jitter(FIRST, 0), FIRST / 2);
-        assert_eq!(jitter(FIRST, 255), FIRST);
+        assert_eq!(jitter(FIRST, u16::MAX), FIRST);
     }
 }

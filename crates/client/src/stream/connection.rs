@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use leasehold_decide::top_keys;
 use leasehold_identity::Name;
 use leasehold_model::{NodeId, RequestId};
@@ -21,12 +22,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::Streaming;
 
 use super::Shared;
-use super::address::ConnectFailure;
 use super::backoff::Backoff;
 use super::failover::{connect_to_next, find_better_node};
+use super::network::{OpenError, Responses};
 use super::pending::Responder;
 use super::picker::NodePicker;
 use super::queues::StreamChoice;
@@ -59,8 +59,8 @@ const IN_FLIGHT_MAX: usize = 16 << 10;
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Ended {
-    #[error("connecting: {}", causes(.0))]
-    Connect(#[from] ConnectFailure),
+    #[error("connecting: {}", causes(.0.as_ref()))]
+    Connect(Box<dyn std::error::Error + Send + Sync>),
     #[error("the handshake took longer than {HANDSHAKE_TIMEOUT:?}")]
     HandshakeTimeout,
     #[error("the node returned {}: {}", .0.code(), .0.message())]
@@ -96,6 +96,15 @@ pub(super) enum Ended {
 impl From<tonic::Status> for Ended {
     fn from(status: tonic::Status) -> Self {
         Self::Status(Box::new(status))
+    }
+}
+
+impl From<OpenError> for Ended {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Connect(error) => Self::Connect(error),
+            OpenError::Status(status) => status.into(),
+        }
     }
 }
 
@@ -175,7 +184,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
         // A planned stop must not cost checks their deadline, even if the next attempt reaches that node again. It refuses, so this cannot spin.
         let followed_go_away = std::mem::replace(&mut got_go_away, matches!(ended, Ended::GoAway));
         if next.is_none() && !got_go_away && !followed_go_away && !matches!(ended, Ended::NewIdentity) {
-            sleep(backoff.next(rand::random())).await;
+            sleep(backoff.next(shared.random())).await;
         }
     }
 }
@@ -212,7 +221,7 @@ pub(super) struct Connection<'a> {
     samples_sent_at: Instant,
     sent_at: Instant,
     requests: mpsc::Sender<proto::LeaseRequest>,
-    responses: Streaming<proto::LeaseResponse>,
+    responses: Responses,
     /// A rule set that is still arriving.
     assembler: RuleSetAssembler,
     /// The home region of every shard.
@@ -233,7 +242,6 @@ pub(super) async fn handshake(
 async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Connection<'_>, Ended> {
     let (begun, identity) = (Instant::now(), shared.identity());
     let address = &shared.config.addresses[index];
-    let mut client = address.connect(shared.config.credentials.as_ref()).await?;
     let (requests, sent) = mpsc::channel(MESSAGES_WAITING_MAX);
     let hello = match role {
         Role::Primary => StreamRequest::Hello(hello(shared)),
@@ -241,8 +249,9 @@ async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Conne
     };
     // The channel is empty, so this cannot fail.
     let _ = requests.try_send(hello.into());
-    let (headers, mut responses, _) = client.lease(ReceiverStream::new(sent)).await?.into_parts();
-    let first = responses.message().await?.ok_or(Ended::ClosedByNode)?;
+    let (headers, mut responses, _) =
+        shared.network.open(address, ReceiverStream::new(sent)).await?.into_parts();
+    let first = responses.next().await.ok_or(Ended::ClosedByNode)??;
     let StreamResponse::Welcome(welcome) = first.try_into()? else { return Err(Ended::NoWelcome) };
     if welcome.feature_level > FEATURE_LEVEL {
         return Err(Ended::UnofferedLevel(welcome.feature_level));
@@ -287,6 +296,7 @@ impl<'a> Connection<'a> {
         // Each node has its own view of the leaders, and older versions send none.
         shared.pending.lock().queues.set_leaders(Vec::new());
         let (next, reason) = tokio::select! {
+            biased;
             served = self.serve(StreamChoice::Primary) => {
                 let Err(ended) = served;
                 return (ended, None);
@@ -350,8 +360,9 @@ impl Connection<'_> {
                 timer.as_mut().reset(until);
             }
             tokio::select! {
-                response = self.responses.message() => {
-                    let response = response?.ok_or(Ended::ClosedByNode)?;
+                biased;
+                response = self.responses.next() => {
+                    let response = response.ok_or(Ended::ClosedByNode)??;
                     self.handle_response(via, response.try_into()?)?;
                 }
                 permit = requests.reserve(), if has_message => {
@@ -481,7 +492,7 @@ impl Connection<'_> {
             // An older node dates a check by its last shard, so the others could credit too much.
             if let Some(rollback) = rollback.filter(|_| self.welcome.feature_level >= COPIES_LEVEL) {
                 // A session that is never acknowledged, so that a duplicate finds its cached reply.
-                let id = RequestId { session: rand::random(), seq: 0 };
+                let id = RequestId { session: self.shared.network.random(), seq: 0 };
                 self.shared.enqueue(
                     Some(id),
                     rollback,

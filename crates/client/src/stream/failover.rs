@@ -40,8 +40,8 @@ pub(super) async fn connect_to_next<'a>(
     picker: &mut NodePicker,
     avoided: Option<usize>,
 ) -> (usize, Result<Connection<'a>, Ended>) {
-    let picked = picker.next(rand::random());
-    let mut others = picker.untried_alternatives(rand::random());
+    let picked = picker.next(shared.random());
+    let mut others = picker.untried_alternatives(shared.random());
     others.retain(|&index| index != picked && Some(index) != avoided);
     let others = if others.is_empty() { vec![picked; 2] } else { others };
     let attempt = |index| async move { (index, handshake(shared, index, Role::Primary).await) };
@@ -50,17 +50,18 @@ pub(super) async fn connect_to_next<'a>(
     loop {
         let (index, result) = attempts.next().await.expect("an attempt is running");
         let has_raced = began.elapsed() >= NEXT_ATTEMPT_AFTER;
-        match &result {
-            Ok(connection) if picker.accept_handshake(index, connection.region()) => {
-                if has_raced && connection.feature_level() < COPIES_LEVEL {
-                    // An older node sends its notices to the newest stream, which may be one that has lost.
-                    drop((attempts, result));
-                    return attempt(index).await;
-                }
-                return (index, result);
+        if result.is_err() {
+            picker.mark_failed(index);
+        }
+        let accepted =
+            result.as_ref().ok().filter(|connection| picker.accept_handshake(index, connection.region()));
+        if let Some(level) = accepted.map(Connection::feature_level) {
+            if has_raced && level < COPIES_LEVEL {
+                // An older node sends its notices to the newest stream, which may be one that has lost.
+                drop((attempts, result));
+                return attempt(index).await;
             }
-            Ok(_) => {}
-            Err(_) => picker.mark_failed(index),
+            return (index, result);
         }
         if attempts.is_idle() {
             return (index, result);
@@ -75,7 +76,7 @@ pub(super) async fn find_better_node<'a>(
     current: NodeId,
     not_ready: &CancellationToken,
 ) -> (Connection<'a>, Ended) {
-    let (alternatives, is_remote) = (picker.alternatives(rand::random()), picker.is_remote());
+    let (alternatives, is_remote) = (picker.alternatives(shared.random()), picker.is_remote());
     let is_as_near = |other: &Connection<'_>| {
         is_remote || shared.config.region.as_deref().is_none_or(|own| own == other.region())
     };
@@ -83,6 +84,7 @@ pub(super) async fn find_better_node<'a>(
     // An older node would stop sending notices on this stream if the search reached it again.
     let may_search = shared.status.peer().is_some_and(|peer| peer.feature_level >= COPIES_LEVEL);
     tokio::select! {
+        biased;
         local = find_local_node(shared, picker), if is_remote => (local, Ended::LocalNodeBack),
         other = replace_silent_node(shared, &alternatives, is_acceptable), if may_search => {
             (other, Ended::Silent(SILENCE_MAX))
@@ -97,8 +99,8 @@ pub(super) async fn find_better_node<'a>(
 async fn find_local_node<'a>(shared: &'a Arc<Shared>, picker: &mut NodePicker) -> Connection<'a> {
     let mut backoff = Backoff::new(LOCAL_PROBE_BACKOFF);
     loop {
-        sleep(backoff.next(rand::random())).await;
-        for index in picker.local_candidates(rand::random()) {
+        sleep(backoff.next(shared.random())).await;
+        for index in picker.local_candidates(shared.random()) {
             match handshake(shared, index, Role::Primary).await {
                 Ok(connection) if picker.is_local(index, connection.region()) => return connection,
                 Ok(_) | Err(_) => {}
@@ -149,7 +151,7 @@ async fn find_ready_node<'a>(
             return other;
         }
         if attempts >= alternatives.len().max(QUICK_PROBES_MIN) {
-            sleep(jitter(READINESS_PROBE_INTERVAL, rand::random())).await;
+            sleep(jitter(READINESS_PROBE_INTERVAL, shared.random())).await;
         }
     }
     std::future::pending().await

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryStreamExt as _;
 use leasehold_wire::lease::{FEATURE_LEVEL, Hello, StreamRequest, StreamResponse, Welcome};
 use leasehold_wire::status;
 use tokio::sync::OwnedSemaphorePermit;
@@ -13,8 +14,8 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::allowed_domains::AllowedDomains;
-use super::stream::{Requests, Responses, Role, SidecarStream, malformed};
-use super::{IN_FLIGHT_PER_STREAM_MAX, NodeInfo, Owners, Shared, SubLeaser};
+use super::stream::{Responses, Role, SidecarStream, malformed};
+use super::{IN_FLIGHT_PER_STREAM_MAX, NodeInfo, Owners, Requests, Shared, SubLeaser};
 
 /// How long a sidecar may take to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,7 +53,7 @@ impl<O: Owners, L: SubLeaser> Handshake<O, L> {
     }
 
     async fn serve(&mut self, permit: OwnedSemaphorePermit) -> Result<(), Status> {
-        let first = timeout(HELLO_TIMEOUT, self.requests.message()).await;
+        let first = timeout(HELLO_TIMEOUT, self.requests.try_next()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("hello: not received in time"))??;
         let Some(first) = first else { return Ok(()) };
         let shared = Arc::clone(&self.shared);

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::authority::{ClusterAuthority, LocalAuthority};
 
 /// Sends sidecars' commands to the owners of their counters.
-pub(crate) trait Owners: Send + Sync + 'static {
+pub trait Owners: Send + Sync + 'static {
     /// The shard layout that sidecars receive with their rules.
     fn home_shards(&self) -> HomeShards;
 
@@ -66,11 +66,11 @@ pub(crate) trait Owners: Send + Sync + 'static {
 
 /// The shard count, and the shards of this node's region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HomeShards {
+pub struct HomeShards {
     /// The total, or 0 if counters are not sharded.
-    pub(crate) shards: u32,
+    pub shards: u32,
     /// The shards whose home is this node's region.
-    pub(crate) in_region: Vec<ShardId>,
+    pub in_region: Vec<ShardId>,
 }
 
 impl Owners for LocalAuthority {

@@ -56,6 +56,7 @@ impl Relay {
         loop {
             let due = repeats.front().map(|&(due, _)| due);
             let notice = tokio::select! {
+                biased;
                 received = notices.recv() => match received {
                     Ok(credit @ Notice::Credit { .. }) => {
                         push(&mut repeats, (Instant::now() + REPEAT_AFTER, credit));

@@ -23,29 +23,27 @@ use leasehold_wire::lease::{
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::status;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::{Instant, sleep_until};
-use tonic::{Status, Streaming};
+use tokio::time::Instant;
+use tonic::Status;
 use tracing::Instrument as _;
 
 use crate::clock;
 
 use super::allowed_domains::AllowedDomains;
+use super::events::{self, Event};
 use super::handshake::welcome;
 use super::plan::{Planner, SettledSessions, Work, as_single_counter_check};
 use super::redirector::Redirector;
 use super::relay::NOTICES_MAX;
 use super::rule_messages::RuleMessages;
-use super::{IN_FLIGHT_PER_STREAM_MAX, Owners, Shared, SubLeaser, TIMEOUT_MAX};
+use super::{IN_FLIGHT_PER_STREAM_MAX, Owners, Requests, Shared, SubLeaser, TIMEOUT_MAX};
 
-/// How long a stream stays open after shutdown begins, so that its requests are answered.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The responses plus their per-counter results in one message. It stays far below a sidecar's limit on message size.
 const MESSAGE_WEIGHT_MAX: usize = 8 << 10;
 
 /// Caps a key's sample count in one report: more than any sidecar can serve, and low enough that sums do not overflow.
 const SAMPLES_MAX: u64 = 1 << 32;
 
-pub(super) type Requests = Streaming<proto::LeaseRequest>;
 pub(super) type Responses = mpsc::Sender<Result<proto::LeaseResponse, Status>>;
 
 /// What a stream is for.
@@ -92,8 +90,6 @@ pub(super) struct SidecarStream<O, L> {
     not_ready_due: bool,
     /// The sidecar will send no more requests.
     requests_ended: bool,
-    /// During shutdown, when the stream is closed at the latest.
-    drain_deadline: Option<Instant>,
 }
 
 impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
@@ -122,24 +118,16 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
             go_away: false,
             not_ready_due: false,
             requests_ended: false,
-            drain_deadline: None,
         }
     }
 
     /// Serves the stream to its end. An error is its status.
     pub(super) async fn run(&mut self, requests: &mut Requests, responses: &Responses) -> Result<(), Status> {
-        let (draining, is_primary) = (self.shared.draining.clone(), self.role == Role::Primary);
-        let (mut rules, mut leaders) = (self.shared.rules.changes(), self.shared.leaders.subscribe());
-        // Fires when this node becomes much slower than its peers.
-        let mut became_slow = self.shared.became_slow.subscribe();
-        let mut became_unready = self.shared.became_unready.subscribe();
+        let (mut events, is_primary) =
+            (events::subscribe(&self.shared, responses), self.role == Role::Primary);
         let takes_readiness = is_primary && self.level >= COPIES_LEVEL;
         // It may have changed since the stream's headers were sent.
         self.not_ready_due = takes_readiness && !self.shared.owners.is_ready();
-        rules.mark_changed();
-        if !leaders.borrow().is_empty() {
-            leaders.mark_changed();
-        }
         let takes_leaders = is_primary && self.level >= DIRECT_LEVEL;
         // The relay passes owners' notices on to sidecars. A subscription replaces the sidecar's earlier one, so a direct
         // stream gets a closed channel.
@@ -148,18 +136,22 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         while !self.is_finished() {
             let takes_notices = self.notices.is_empty();
             let writes = self.has_output();
-            let drain_deadline = self.drain_deadline;
-            let drain_expired = async {
-                match drain_deadline {
-                    Some(until) => sleep_until(until).await,
-                    None => std::future::pending().await,
-                }
-            };
+            // New requests come last, so that a flood of them delays nothing else.
             tokio::select! {
-                request = requests.message(), if !self.requests_ended => match request? {
-                    Some(request) => self.handle_message(request.try_into().map_err(malformed)?)?,
-                    None => self.requests_ended = true,
+                biased;
+                Some(event) = events.next() => match event {
+                    Event::RulesChanged => {
+                        self.allowed_domains.derive_tenants(&self.shared.rules.secret());
+                        self.rules_due = is_primary;
+                    }
+                    Event::Leaders(leaders) => self.leaders = takes_leaders.then_some(leaders),
+                    Event::BecameSlow => self.go_away |= is_primary,
+                    Event::BecameUnready => self.not_ready_due |= takes_readiness,
+                    Event::ShuttingDown => self.go_away = true,
+                    Event::DrainExpired => return Err(Status::unavailable("the node is shutting down; try another one")),
+                    Event::Disconnected => return Ok(()),
                 },
+                1.. = notices.recv_many(&mut self.notices, NOTICES_MAX), if takes_notices => {}
                 Some(done) = self.in_flight.next(), if !self.in_flight.is_empty() => self.finish(done),
                 permit = responses.reserve(), if writes => match (permit, self.next_message()) {
                     (Ok(permit), Some(message)) => permit.send(Ok(message.into())),
@@ -167,22 +159,10 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
                     // The sidecar has disconnected.
                     (Err(_), _) => return Ok(()),
                 },
-                1.. = notices.recv_many(&mut self.notices, NOTICES_MAX), if takes_notices => {}
-                Ok(()) = rules.changed() => {
-                    rules.mark_unchanged();
-                    self.allowed_domains.derive_tenants(&self.shared.rules.secret());
-                    self.rules_due = is_primary;
-                }
-                Ok(()) = leaders.changed(), if takes_leaders => self.leaders = Some(leaders.borrow().clone()),
-                Ok(()) = became_slow.changed(), if is_primary => self.go_away = true,
-                Ok(()) = became_unready.changed(), if takes_readiness => self.not_ready_due = true,
-                () = draining.cancelled(), if drain_deadline.is_none() => {
-                    self.go_away = true;
-                    self.drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
-                }
-                () = drain_expired => return Err(Status::unavailable("the node is shutting down; try another one")),
-                // The sidecar may disconnect while there is nothing to write.
-                () = responses.closed() => return Ok(()),
+                request = requests.next(), if !self.requests_ended => match request {
+                    Some(request) => self.handle_message(request?.try_into().map_err(malformed)?)?,
+                    None => self.requests_ended = true,
+                },
             }
         }
         Ok(())
