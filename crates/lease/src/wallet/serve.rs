@@ -21,6 +21,8 @@ const DENIED_MAX: Nanos = Nanos::from_secs(60);
 const DENIED_AFTER_CHANGE_MAX: Nanos = Nanos::from_millis(100);
 /// A lease that may never be used up leaves this fraction (1/n) of its lifetime for its return.
 const RETURN_TIME_DIVISOR: u64 = 4;
+/// And at least this many round trips: for pinned tokens, for a request in flight, and for the return.
+const RETURN_ROUND_TRIPS: u64 = 3;
 /// The retry time if the owner gave none.
 const RETRY_UNKNOWN: Nanos = Nanos::from_millis(100);
 
@@ -68,7 +70,8 @@ impl<L> Entry<L> {
         let mut lifetime = edge_lifetime(leased.lifetime.min(LIFETIME_MAX));
         // The rest of the lease must reach the owner before it counts as spent there.
         if now < self.demand_inflated_until {
-            lifetime.0 -= lifetime.0 / RETURN_TIME_DIVISOR;
+            let round_trips = now.since(in_flight.sent).0.saturating_mul(RETURN_ROUND_TRIPS);
+            lifetime.0 -= round_trips.clamp(lifetime.0 / RETURN_TIME_DIVISOR, lifetime.0);
         }
         let from = if planted::is(Bug::TtlFromReply) { now } else { in_flight.sent };
         self.leases.add(id, leased.granted, after(from, lifetime));
