@@ -33,7 +33,12 @@ use super::queues::StreamChoice;
 use super::rules::{AssemblyError, KnownRules, RuleSetAssembler, activate_if_newer};
 use super::status::count;
 
-/// Even the first reconnect is delayed, because all of a node's clients lose it at the same moment.
+/// Attempts without a pause after a planned stop, or after losing a stable connection. Any pause would cost checks their deadline,
+/// and a load balancer may choose the same node again.
+const IMMEDIATE_ATTEMPTS: u32 = 2;
+/// A connection is stable after this long, so that a node that ends every stream causes no busy loop.
+const STABLE_AFTER: Duration = Duration::from_millis(500);
+/// Between further attempts.
 const RECONNECT_BACKOFF: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(2);
 /// Covers both connecting and the `Hello`/`Welcome` exchange.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -141,7 +146,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
     let mut remote = None;
     // A node that was just left because it reaches no owner. It would answer a handshake first.
     let mut without_owner = None;
-    let mut got_go_away = false;
+    let mut immediate_attempts = 0;
     loop {
         let (index, connected) = match next.take() {
             Some(connection) => (connection.index, Ok(connection)),
@@ -152,7 +157,11 @@ pub(super) async fn run(shared: &Arc<Shared>) {
             Ok(connection) if picker.accept_handshake(index, &connection.welcome.region) => {
                 backoff.reset();
                 remote = None;
+                let began = Instant::now();
                 (ended, next) = connection.serve_primary(&mut picker).await;
+                if began.elapsed() >= STABLE_AFTER || matches!(ended, Ended::GoAway | Ended::NewIdentity) {
+                    immediate_attempts = IMMEDIATE_ATTEMPTS;
+                }
                 if !ended.is_transient() {
                     picker.mark_failed(index);
                 }
@@ -181,9 +190,9 @@ pub(super) async fn run(shared: &Arc<Shared>) {
         if shared.closing.is_cancelled() && shared.pending.lock().open_count() == 0 {
             return;
         }
-        // A planned stop must not cost checks their deadline, even if the next attempt reaches that node again. It refuses, so this cannot spin.
-        let followed_go_away = std::mem::replace(&mut got_go_away, matches!(ended, Ended::GoAway));
-        if next.is_none() && !got_go_away && !followed_go_away && !matches!(ended, Ended::NewIdentity) {
+        if immediate_attempts > 0 {
+            immediate_attempts -= 1;
+        } else if next.is_none() {
             sleep(backoff.next(shared.random())).await;
         }
     }
