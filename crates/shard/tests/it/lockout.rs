@@ -1,6 +1,6 @@
 //! A refusal under `block_for` locks its key out for that long, and no longer.
 
-use leasehold_limit::RetryAfter;
+use leasehold_limit::{Operation, RetryAfter};
 
 use super::*;
 
@@ -59,6 +59,19 @@ fn a_reset_or_a_milder_rule_ends_a_lockout() {
         let mut bench = locked_out();
         bench.limits = vec![LimitSpec { version: RulesVersion(2), ..locking(block_for) }];
         assert_eq!(retry_after(&mut bench, 100, 1), left.map(|left| RetryAfter::In(secs(left))));
+    }
+}
+
+#[test]
+fn a_refusal_that_is_stored_after_the_rollback_of_its_cause_starts_no_lockout() {
+    for (refused_cost, returned, is_locked) in [(1, 0, true), (1, 1, false), (2, 1, true), (2, 2, false)] {
+        let limit = locking(900).limit.with_operation(Operation::Refuse(secs(900)));
+        let mut bench = Bench::new([locking(900), LimitSpec { limit, ..locking(900) }]);
+        bench.shard = Shard::standalone(bench.bounds);
+        assert_eq!(retry_after(&mut bench, 0, 2), None);
+        bench.one(secs(0), refund_as(1, 1, returned, START));
+        assert!(!bench.acquire(secs(0), [under(1, take(1, refused_cost))]).admitted);
+        assert_eq!(retry_after(&mut bench, 100, 1), is_locked.then_some(RetryAfter::In(secs(800))));
     }
 }
 
