@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::calls::{Calls, Finished};
 use crate::permits::Permits;
-use crate::spread::{ArrivalOrder, OpenReports, RecentRefusals, RecentReports};
+use crate::spread::{ArrivalOrder, Bursts, OpenReports, RecentRefusals, RecentReports};
 use crate::{Group, Host, Message, MessageId, Meters, Request, RequestError, Response, Time};
 
 /// Routes commands to the leaders of their groups. Clones share one router.
@@ -24,6 +24,7 @@ pub(crate) struct Shared<H> {
     pub(crate) calls: Mutex<Calls>,
     /// The counters that refused lately. A request over several shards tries them first.
     pub(crate) recent_refusals: Mutex<RecentRefusals>,
+    pub(crate) bursts: Bursts,
     pub(crate) arrival_order: ArrivalOrder,
     /// The requests under several shapers, which take turns.
     pub(crate) shaper_order: ArrivalOrder,
@@ -94,6 +95,7 @@ impl<H: Host> Router<H> {
             rollback_permits,
             unknown_outcome_permits,
             grace_permits,
+            bursts: Bursts::default(),
             recent_reports: Mutex::default(),
             open_reports: Mutex::default(),
             report_permits,

@@ -6,6 +6,7 @@
 
 mod acquire;
 mod arrival_order;
+mod bursts;
 mod preview;
 mod refusers;
 mod reports;
@@ -30,6 +31,7 @@ use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, RequestError, Router, Time, late};
 use acquire::MultiShardAcquire;
 pub(crate) use arrival_order::ArrivalOrder;
+pub(crate) use bursts::Bursts;
 pub(crate) use refusers::RecentRefusals;
 pub(crate) use reports::{OpenReports, RecentReports};
 use reports::{REPORT_MAX, is_report};

@@ -13,6 +13,7 @@
 //! keeps the order by shard.
 
 mod round;
+mod scarcest;
 mod shapers;
 
 use futures_util::future::{FutureExt as _, join, join_all};
@@ -25,7 +26,7 @@ use super::request_id::{IdChosenBy, REUSED};
 use super::rollback::{Denial, ROLLBACK_TIMEOUT};
 use super::running::{RunningCheck, has_report};
 use super::single_command_batch;
-use super::split::{Outcome, Part, merge_acquired, split_acquire};
+use super::split::{Outcome, Part, PartId, merge_acquired, split_acquire};
 use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
@@ -42,6 +43,8 @@ pub(super) struct MultiShardAcquire<'a, H> {
     digest: Option<u64>,
     /// In the order in which they are asked.
     parts: Vec<Part>,
+    /// A part that shares no round, because others are nearly used up too.
+    goes_alone: Option<PartId>,
     /// The caller's.
     deadline: Time,
     check: Option<&'a RunningCheck>,
@@ -65,7 +68,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             router.0.recent_refusals.lock().sort(&mut parts, router.host().now());
         }
         let digest = carries_digest.then(|| acquire.digest(&batch.limits));
-        Self { router, batch, id_chosen_by, digest, parts, deadline, check }
+        Self { router, batch, id_chosen_by, digest, parts, goes_alone: None, deadline, check }
     }
 
     pub(super) async fn run(mut self) -> Result<Reply, RequestError> {
@@ -81,6 +84,10 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         {
             self.all_at_once().await
         } else {
+            let burst = self.join_burst();
+            if let Some(burst) = burst.as_ref().filter(|burst| scarcest::needs_preview(burst)) {
+                Box::pin(self.put_scarcest_first(burst)).await;
+            }
             let has_later_shaper = self.parts.iter().skip(1).any(Part::has_shaper);
             let _turn = if has_later_shaper && self.router.supports_request_binding() {
                 Box::pin(self.put_full_shaper_first()).await
@@ -120,6 +127,11 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
 
     fn has_short_timeout(&self) -> bool {
         self.check.is_some_and(|check| check.has_short_timeout)
+    }
+
+    fn quarter_of_time_left(&self) -> Time {
+        let now = self.router.host().now();
+        now + self.deadline.since(now) / 4
     }
 
     fn calls_end(&self) -> Time {

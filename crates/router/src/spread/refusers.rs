@@ -15,7 +15,7 @@ use leasehold_limit::{Limit, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquired, Demand, LimitSpec};
 
-use super::split::{Part, peek_charge_shadow_order};
+use super::split::{Part, PartId, peek_charge_shadow_order};
 use crate::Time;
 
 /// Slots in the table of recent refusals. Colliding counters replace each other; keys are keyed
@@ -26,7 +26,7 @@ const TABLE_SLOTS: usize = 4 << 10;
 const REFUSAL_MARGIN: Duration = Duration::from_secs(10);
 
 /// A limit is *ample*, or unlikely to refuse, if its capacity is at least this many times the cost.
-const AMPLE_DIVISOR: u64 = 1_000;
+pub(super) const AMPLE_DIVISOR: u64 = 1_000;
 /// A limit that refills a token within this time is not ample, because a rollback would credit too
 /// little.
 const ROLLBACK_TIME: Nanos = Nanos::from_millis(100);
@@ -119,7 +119,7 @@ impl RecentRefusals {
 
     /// The lengths of the rounds in which the sorted parts are asked. Parts that are unlikely to refuse share a round with
     /// at most one other, so that a request waits for one commit instead of one for each limit.
-    pub(super) fn round_lengths(&self, parts: &[Part], now: Time) -> Vec<usize> {
+    pub(super) fn round_lengths(&self, parts: &[Part], goes_alone: Option<PartId>, now: Time) -> Vec<usize> {
         let (mut rounds, mut round_is_shared, mut round_has_non_ample) = (Vec::new(), false, false);
         for part in parts {
             let mut demands = part
@@ -133,7 +133,10 @@ impl RecentRefusals {
                     && !self.refuses(demand.key, now)
             };
             let (may_share_round, is_non_ample) = (
-                !part.has_shaper() && !never_fits(part) && demands.clone().all(is_plain),
+                goes_alone != Some(part.id())
+                    && !part.has_shaper()
+                    && !never_fits(part)
+                    && demands.clone().all(is_plain),
                 !demands.all(|demand| is_ample(part, demand)),
             );
             match rounds

@@ -37,7 +37,7 @@ impl<H: Host> MultiShardAcquire<'_, H> {
     /// Sends the round that begins with the part `first`. A part that overtakes others meanwhile is moved to its end.
     pub(super) async fn next_round(&mut self, first: usize, started: Time) -> Replies<H> {
         let lengths = if self.router.supports_request_binding() {
-            self.router.0.recent_refusals.lock().round_lengths(&self.parts[first..], started)
+            self.router.0.recent_refusals.lock().round_lengths(&self.parts[first..], self.goes_alone, started)
         } else {
             vec![1; self.parts.len() - first]
         };
