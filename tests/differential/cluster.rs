@@ -38,7 +38,7 @@ pub(crate) struct Cluster {
     pub(crate) entries: AtomicU64,
     /// How long a commit takes.
     pub(crate) commit_ms: AtomicU64,
-    /// How long a reply to a check or lease request takes from a node to its sidecar.
+    /// How long a message takes from a node to its sidecar.
     pub(crate) reply_ms: AtomicU64,
     pub(crate) notices: Vec<broadcast::Sender<Notice>>,
     /// Pairs of sender and receiver.
@@ -343,6 +343,13 @@ async fn route(router: Router<Node>) {
         }
         let pause = due.map_or(Duration::from_secs(3_600), |due| due.since(router.host().now()));
         let _ = timeout(pause, router.host().wake.notified()).await;
+    }
+}
+
+impl Node {
+    /// Empty in a cluster without regions.
+    pub(crate) fn region(&self) -> String {
+        if self.cluster.regions > 1 { self.index.to_string() } else { String::new() }
     }
 }
 

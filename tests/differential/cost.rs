@@ -27,7 +27,7 @@ fn skewed(fields: &[&str], processes: &[usize]) -> (u64, usize) {
             }
             let sent = Instant::now();
             world.send(process, &Call::check(&user.to_string(), 1)).await;
-            nth >= CHECKS / 2 && sent.elapsed().as_millis() >= COMMIT_MS.into()
+            nth >= CHECKS / 2 && sent.elapsed().as_millis() >= u128::from(COMMIT_MS)
         };
         let checks = (0..CHECKS).map(|nth| {
             let rank = 1 << rng.below(17);
@@ -70,7 +70,7 @@ fn on_a_slow_disk_a_busy_counter_is_flushed_before_its_next_check() {
                 pause(40 * nth as u64).await;
                 let sent = Instant::now();
                 world.send(nth % world.processes.len(), &Call::check("a", 1)).await;
-                sent.elapsed().as_millis() >= commit_ms.into()
+                sent.elapsed().as_millis() >= u128::from(commit_ms)
             };
             let waited = join_all((0..150).map(waits)).await.into_iter().filter(|&waited| waited).count();
             assert_eq!(Call::check("a", 0).used(&world.processes[0]).await[0].1, 851);

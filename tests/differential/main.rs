@@ -1,8 +1,9 @@
-//! Runs the shipped engine, lease client, router, leaders and shards as clusters and regions in virtual time, and compares
-//! their answers with a standalone node's. Raft, the transport and the sidecar's stream are modelled as delays.
+//! Runs the shipped engine, lease client, sidecar streams, router, leaders and shards as clusters and regions in virtual time,
+//! and compares their answers with a standalone node's. Raft and the network are modelled as delays.
 
 mod batches;
 mod blocks;
+mod bursts;
 mod busy;
 mod cases;
 mod claims;
@@ -30,8 +31,10 @@ mod resets;
 mod retries;
 mod rule_changes;
 mod shapers;
+mod sidecar;
 mod spaced;
 mod steady;
+mod streams;
 mod uncharged;
 mod world;
 

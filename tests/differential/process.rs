@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use leasehold_client::{AnswerSender, Grant, LeaseError, Upstream, UpstreamAnswer, UpstreamRequest};
+use leasehold_client::{
+    AnswerSender, Grant, LeaseError, NodeStream, Upstream, UpstreamAnswer, UpstreamRequest,
+    UpstreamUnavailable,
+};
 use leasehold_decide::{
     Active, Authority, Host, LeaseSettings, Proposal, ProposalReply, ProposeError, Readiness, Region,
     RuleHistory,
@@ -15,14 +17,13 @@ use leasehold_lease::recall::Notice;
 use leasehold_limit::check::Answer;
 use leasehold_model::{Key, Nanos, RequestId, ShardId, WallTime};
 use leasehold_placement::Shards;
-use leasehold_router::{Router, Session, Time};
-use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled, Shard};
+use leasehold_router::{Router, Time};
+use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply, Settled, Shard};
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
 use crate::cluster::{Clock, Cluster, Node, SHARDS};
-use crate::world::pause;
 
 pub(crate) struct Rules {
     pub(crate) rng: Mutex<oorandom::Rand64>,
@@ -35,8 +36,8 @@ pub(crate) struct Rules {
 pub(crate) struct Link {
     pub(crate) router: Router<Node>,
     pub(crate) edge: EdgeId,
-    pub(crate) is_sidecar: bool,
-    pub(crate) session: Arc<Session>,
+    /// A sidecar's.
+    pub(crate) stream: Option<NodeStream>,
     pub(crate) pending_leases: Arc<Mutex<BTreeSet<RequestId>>>,
 }
 
@@ -87,15 +88,6 @@ impl Link {
         self.cluster().clock.time(deadline)
     }
 
-    fn reply_delay(&self) -> impl Future<Output = ()> + use<> {
-        let ms = if self.is_sidecar { self.cluster().reply_ms.load(Relaxed) } else { 0 };
-        async move {
-            if ms > 0 {
-                pause(ms).await;
-            }
-        }
-    }
-
     fn is_led_here(&self, key: Key) -> bool {
         self.cluster().node_of(self.shard(key)) == self.router.host().index
     }
@@ -103,10 +95,13 @@ impl Link {
 
 impl Upstream for Link {
     fn edge(&self) -> EdgeId {
-        self.edge
+        self.stream.as_ref().map_or(self.edge, Upstream::edge)
     }
 
     fn lease(&self, asks: Vec<UpstreamRequest>, settled: Settled, deadline: Instant, answers: &AnswerSender) {
+        if let Some(stream) = &self.stream {
+            return stream.lease(asks, settled, deadline, answers);
+        }
         for UpstreamRequest { id, spec, ask, .. } in asks {
             let pending = Arc::clone(&self.pending_leases);
             if !pending.lock().insert(id) {
@@ -114,49 +109,35 @@ impl Upstream for Link {
             }
             let batch = Batch::of_lease(id, Arc::unwrap_or_clone(spec), ask, Some(settled));
             let (router, answers, deadline) = (self.router.clone(), answers.clone(), self.time(deadline));
-            let delay = self.reply_delay();
             tokio::spawn(async move {
                 let outcome = match router.propose(batch, deadline).await.as_deref() {
                     Ok(&[Reply::Leased(leased)]) => Ok(Grant { leased, slot_parts: 1 }),
                     _ => Err(LeaseError::Unreachable),
                 };
-                delay.await;
                 pending.lock().remove(&id);
                 answers.send(UpstreamAnswer { id, outcome })
             });
         }
     }
 
-    async fn propose(
-        &self,
-        Proposal { mut batch, .. }: Proposal,
-        deadline: Instant,
-    ) -> Result<Reply, ProposeError> {
-        let mut ids = self.session.open();
-        if let ([Command::Acquire(Acquire { id: id @ None, .. })], true) =
-            (&mut batch.commands[..], self.is_sidecar)
-        {
-            *id = Some(ids.next_id());
-            batch.settled.extend(self.session.settled());
+    async fn propose(&self, proposal: Proposal, deadline: Instant) -> Result<Reply, ProposeError> {
+        if let Some(stream) = &self.stream {
+            return stream.propose(proposal, deadline).await;
         }
-        let replies = self.router.propose(batch, self.time(deadline)).await;
-        self.reply_delay().await;
-        // A sidecar has given up by the time that such a reply arrives.
-        let is_late = self.is_sidecar && Instant::now() >= deadline;
-        replies
-            .ok()
-            .filter(|_| !is_late)
-            .and_then(|mut replies| replies.pop())
-            .ok_or(ProposeError::Unreachable)
+        let replies = self.router.propose(proposal.batch, self.time(deadline)).await;
+        replies.ok().and_then(|mut replies| replies.pop()).ok_or(ProposeError::Unreachable)
     }
 
     async fn preview(
         &self,
         limits: &[LimitSpec],
-        _: &[LeaseSettings],
+        terms: &[LeaseSettings],
         acquire: &Acquire,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
+        if let Some(stream) = &self.stream {
+            return stream.preview(limits, terms, acquire, deadline).await;
+        }
         self.router.preview(limits, acquire, self.time(deadline)).await.map_err(|_| ProposeError::Unreachable)
     }
 
@@ -169,7 +150,7 @@ impl Upstream for Link {
     }
 
     fn is_here(&self, key: Key) -> bool {
-        !self.is_sidecar && self.is_led_here(key)
+        self.stream.is_none() && self.is_led_here(key)
     }
 
     fn is_near(&self, key: Key) -> bool {
@@ -180,7 +161,14 @@ impl Upstream for Link {
         true
     }
 
+    fn away(&self) -> Option<UpstreamUnavailable> {
+        self.stream.as_ref()?.away()
+    }
+
     fn notices(&self) -> Option<broadcast::Receiver<Notice>> {
+        if let Some(stream) = &self.stream {
+            return stream.notices();
+        }
         Some(self.cluster().notices[self.router.host().index].subscribe())
     }
 

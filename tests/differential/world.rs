@@ -14,12 +14,12 @@ use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
 use leasehold_limit::rules::{Domain, RuleBook, StoredOverride, StoredOverrides, parse};
 use leasehold_limit::{KeySecret, Limit, rule_key};
 use leasehold_model::{RulesVersion, ShardId};
-use leasehold_router::Session;
 use leasehold_shard::{Bounds, Shard};
 use parking_lot::Mutex;
 
 use crate::cluster::{Cluster, SHARDS};
 use crate::process::{Link, Rules, Standalone};
+use crate::sidecar::{self, Listener};
 
 const DEMANDS_MAX: usize = 64;
 
@@ -28,6 +28,8 @@ pub(crate) struct World {
     /// The sidecars by node, then the nodes.
     pub(crate) processes: Vec<Engine<LeaseAuthority<Link>, Rules>>,
     pub(crate) oracle: Engine<Standalone, Rules>,
+    /// By node.
+    pub(crate) listeners: Arc<[Listener]>,
     book: Mutex<Arc<RuleBook>>,
     secret: KeySecret,
 }
@@ -61,6 +63,15 @@ impl World {
     }
 
     pub(crate) fn at_level(level: u32, regions: usize, seed: u64, text: &str) -> Self {
+        Self::start(level, regions, seed, text, |node| vec![node])
+    }
+
+    /// One region, whose sidecars have every node's address. They fail over, and open direct streams.
+    pub(crate) fn with_all_addresses(seed: u64, rules: &str) -> Self {
+        Self::start(FeatureLevels::SUPPORTED.max, 1, seed, rules, |_| vec![0, 1, 2])
+    }
+
+    fn start(level: u32, regions: usize, seed: u64, text: &str, addresses: fn(usize) -> Vec<usize>) -> Self {
         let ((cluster, routers), book) = (Cluster::start(regions, level), Mutex::default());
         let rules = |region| Rules {
             rng: Mutex::new(oorandom::Rand64::new(cluster.new_id())),
@@ -68,17 +79,18 @@ impl World {
             region,
             clock: Arc::clone(&cluster.clock),
         };
+        let secret = KeySecret::new(u128::from(seed).to_le_bytes());
+        let listeners = routers.iter().map(|router| Listener::start(router, &secret)).collect();
         let mut processes = Vec::new();
         for is_sidecar in [true, false] {
             for (node, router) in routers.iter().enumerate() {
-                let name = if regions > 1 { node.to_string() } else { String::new() };
+                let name = router.host().region();
                 let region = Region::new(&name, SHARDS, cluster.control.map().at_home(&name));
-                let (edge, session) = (EdgeId(cluster.new_id()), Session::new(cluster.new_id()));
+                let (edge, seed) = (EdgeId(cluster.new_id()), cluster.new_id() | u128::from(seed));
                 let link = Link {
                     router: router.clone(),
                     edge,
-                    is_sidecar,
-                    session,
+                    stream: is_sidecar.then(|| sidecar::connect(&listeners, &addresses(node), seed)),
                     pending_leases: Arc::default(),
                 };
                 let authority = LeaseAuthority::start(
@@ -98,8 +110,7 @@ impl World {
             clock: Arc::clone(&cluster.clock),
         };
         let oracle = Engine::new(rules(None), Arc::new(standalone), DEMANDS_MAX);
-        let world =
-            Self { cluster, processes, oracle, book, secret: KeySecret::new(u128::from(seed).to_le_bytes()) };
+        let world = Self { cluster, processes, oracle, listeners, book, secret };
         world.set_rules(text);
         world
     }
@@ -115,6 +126,9 @@ impl World {
         for host in self.processes.iter().map(Engine::host).chain([self.oracle.host()]) {
             let region = host.region.clone();
             host.history.activate(Arc::new(Active { book: Arc::clone(&book), meters: (), region }));
+        }
+        for (listener, process) in self.listeners.iter().zip(&self.processes) {
+            listener.service.set_rules(RuleBook::clone(&book), process.host().region.clone());
         }
         self.processes.iter().for_each(|process| process.authority().rules_changed_to(&book));
     }

@@ -1,0 +1,97 @@
+//! One caller sends many requests at once, which its own limit refuses. A limit that it shares has room for all that pass.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::future::join_all;
+use leasehold_decide::Usage;
+
+use crate::world::{Call, World, pause, rules};
+use crate::{ALGORITHMS, Rng, expect, sweep};
+
+/// What the caller's own limit admits of a burst.
+const OWN_ROOM: u64 = 5;
+const COLLEAGUES: u64 = 6;
+
+#[test]
+fn repeated_bursts_take_nothing_from_a_slower_shared_limit() {
+    sweep(30, async |mut rng| {
+        let cost = rng.pick(&[1, 100]);
+        let own = format!("limit: {}/s", OWN_ROOM * cost);
+        let shared = shared_limit(60 * cost, &["min", "hour", "day"], &mut rng);
+        let world = start(&own, &shared, &mut rng);
+        for nth in 0..3 {
+            burst(&world, cost, &mut rng).await.map_err(|seen| format!("{shared}, burst {nth}: {seen}"))?;
+            pause(4_000).await;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_burst_at_the_end_of_a_large_quota_takes_nothing_from_a_small_shared_limit() {
+    sweep(40, async |mut rng| {
+        let (cost, option) =
+            (rng.pick(&[1, 100]), rng.pick(&["", "post_paid: true", "algorithm: fixed_window"]));
+        let own = format!("limit: 5000/day, {option}");
+        let shared = shared_limit(30 * cost, &["s", "min"], &mut rng);
+        let world = start(&own, &shared, &mut rng);
+        use_up(&world, "r0", 5_000 - OWN_ROOM * cost).await;
+        burst(&world, cost, &mut rng).await.map_err(|seen| format!("{own}; {shared}: {seen}"))
+    });
+}
+
+#[test]
+fn a_burst_leaves_others_the_end_of_a_large_shared_quota() {
+    sweep(20, async |mut rng| {
+        let shared = shared_limit(10_000, &["day"], &mut rng);
+        let world = start(&format!("limit: {OWN_ROOM}/{}", rng.pick(&["s", "min"])), &shared, &mut rng);
+        use_up(&world, "all", 10_000 - 60).await;
+        burst(&world, 1, &mut rng).await.map_err(|seen| format!("{shared}: {seen}"))
+    });
+}
+
+#[test]
+fn a_burst_into_a_long_queue_takes_nothing_from_a_shared_limit() {
+    sweep(20, async |mut rng| {
+        let shared = shared_limit(30, &["s", "min"], &mut rng);
+        let world = start("limit: 100/day, algorithm: shaper, queue: 99", &shared, &mut rng);
+        use_up(&world, "r0", 100 - OWN_ROOM).await;
+        burst(&world, 1, &mut rng).await.map_err(|seen| format!("{shared}: {seen}"))
+    });
+}
+
+fn shared_limit(tokens: u64, periods: &[&str], rng: &mut Rng) -> String {
+    let option = rng.pick(&["", "", "block_for: 5m", "lease: never"]);
+    format!("limit: {tokens}/{}, algorithm: {}, {option}", rng.pick(periods), rng.pick(&ALGORITHMS))
+}
+
+fn start(own: &str, shared: &str, rng: &mut Rng) -> World {
+    let world =
+        World::new(1, rng.below(u64::MAX), &format!("{}  - {{ name: all, {shared} }}", rules(&[own])));
+    world.cluster.commit_ms.store(rng.pick(&[1, 2]), Relaxed);
+    world
+}
+
+async fn use_up(world: &World, rule: &'static str, tokens: u64) {
+    world.send(0, &Call { usage: Some((Usage::Report, Some(rule))), ..Call::check("a", tokens) }).await;
+    pause(1_000).await;
+}
+
+/// Sends a burst beside the colleagues' single requests.
+async fn burst(world: &World, cost: u64, rng: &mut Rng) -> Result<(), String> {
+    let (places, is_hurried) = (rng.pick(&[&[0][..], &[3, 4, 5], &[0, 1]]), rng.one_in(2));
+    let first_id = (!is_hurried && rng.one_in(3)).then(|| rng.below(1 << 60));
+    let send = async |at_ms, place, call: Call| {
+        pause(at_ms).await;
+        u64::from(world.send(place, &if is_hurried { call.hurried() } else { call }).await.is_allowed())
+    };
+    let own = (0..90).zip(places.iter().cycle()).map(|(nth, &place)| {
+        send(0, place, Call { id: first_id.map(|first| first + nth), ..Call::check("a", cost) })
+    });
+    let others = (0..COLLEAGUES).map(|nth| send(nth, 2, Call::check(&nth.to_string(), cost)));
+
+    let (own, others) = tokio::join!(join_all(own), join_all(others));
+
+    let admitted = [own, others].map(|answers| answers.iter().sum::<u64>());
+    expect(admitted == [OWN_ROOM, COLLEAGUES], (admitted, places, is_hurried, first_id.is_some()))
+}
