@@ -3,7 +3,7 @@
 //! Invariant: evaluation changes nothing, and storing its result needs no further decision. A counter that is fresh
 //! under its stored limit counts as absent, so the sweep's progress affects no answer.
 
-use leasehold_limit::{Decision, Limit, Operation, RetryAfter, State, TokenRequest, late};
+use leasehold_limit::{Decision, Limit, Operation, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, Stamp, TenantId};
 use smallvec::SmallVec;
@@ -308,8 +308,15 @@ impl<'a> Evaluator<'a> {
         let is_last_report = operation == Operation::Report
             && decision.remaining == 0
             && self.shard.replication.has_feature_level_10();
+        // A refusal from the last moment of a lockout must not start the next. Nor must one that a rollback has overtaken.
+        let is_outdated = if let Operation::Refuse(wait) = operation {
+            (wait < block_for && self.decide(i, TokenRequest::PEEK).allowed)
+                || self.shard.was_credited_since_refusal(demand, self.at)
+        } else {
+            false
+        };
         if demand.ask.is_peek()
-            || matches!(operation, Operation::Refuse(wait) if self.is_outdated(i, demand, spec, wait))
+            || is_outdated
             || !(is_last_report || matches!(decision.retry_after, Some(RetryAfter::In(_))))
         {
             return Ok(decision);
@@ -330,21 +337,6 @@ impl<'a> Evaluator<'a> {
         } else {
             locked(decision, block_for)
         })
-    }
-
-    /// Whether a refusal that was given before it is stored must start no lockout. It may be from the last moment of the previous
-    /// one. Or a rollback has overtaken it, and the counter has more tokens than it can have refilled meanwhile.
-    fn is_outdated(
-        &self,
-        i: usize,
-        demand: &Demand,
-        LimitSpec { limit, .. }: &LimitSpec,
-        wait: Nanos,
-    ) -> bool {
-        let now = self.decide(i, TokenRequest::PEEK);
-        let gained = now.remaining.saturating_sub(demand.ask.min.saturating_sub(1));
-        let was_credited = u128::from(limit.refill_time(gained).0) > late::GRACE.as_nanos();
-        now.allowed && (Some(wait) < limit.block_for() || was_credited)
     }
 
     /// A usage query only reads. It reports the rest of a lockout as `next_unit_after`, and as `granted` the usage that

@@ -10,7 +10,7 @@
 
 use std::ops::Range;
 
-use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, UNCOMMITTED_LOSS_MAX};
+use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, TokenRequest, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use crate::{Demand, LimitSpec, Shard, StoredLimit};
@@ -21,6 +21,9 @@ const KEY_SALT: u64 = u64::from_be_bytes(*b"lockouts");
 const EXCUSED_SALT: u64 = u64::from_be_bytes(*b"excusals");
 /// The same for the key that a shadow rule locks.
 const SHADOW_SALT: u64 = u64::from_be_bytes(*b"shadowed");
+
+/// How long after it is given a refusal is normally stored at the latest.
+const STORE_DELAY_MAX: Nanos = Nanos::from_millis(200);
 
 /// A refusal under `block_for`.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +59,17 @@ impl Shard {
             self.limits.get(counter.limit).spec.limit.charged(counter.state.get(), at, 0)
         });
         excused < self.excused_max(spec, at)
+    }
+
+    /// Whether the counter of a refusal that is only now stored has tokens for it that no refill explains.
+    pub(crate) fn was_credited_since_refusal(&self, demand: &Demand, at: Stamp) -> bool {
+        self.table.get(demand.key).is_none_or(|counter| {
+            let limit = &self.limits.get(counter.limit).spec.limit;
+            let before = limit.decide(counter.state.get(), at.before(STORE_DELAY_MAX), TokenRequest::PEEK);
+            // A later charge has stored its refill, which a fast limit may have left over.
+            let gained = before.remaining.saturating_sub(demand.ask.min.saturating_sub(1));
+            limit.refill_time(gained) > STORE_DELAY_MAX
+        })
     }
 
     /// The tokens that recent takeovers charged. Such a charge is gone after [`UNCOMMITTED_LOSS_MAX`].

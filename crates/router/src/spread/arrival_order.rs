@@ -18,6 +18,13 @@ pub(super) struct Ticket<'a> {
 }
 
 impl ArrivalOrder {
+    /// Lets `lanes` requests for a counter go on at once: returns a key that none of them holds, or else the counter's own.
+    pub(super) fn free_lane(&self, key: Key, lanes: u64) -> Key {
+        let latest = self.0.lock();
+        let mut lanes = (0..lanes).map(|lane| Key { low: key.low ^ lane, ..key });
+        lanes.find(|lane| !latest.contains_key(lane)).unwrap_or(key)
+    }
+
     pub(super) fn enqueue(&self, keys: impl Iterator<Item = Key>) -> Ticket<'_> {
         let (mut latest, mut previous, mut next) = (self.0.lock(), Vec::new(), BTreeMap::new());
         for key in keys {
@@ -62,6 +69,16 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+
+    #[test]
+    fn a_request_waits_only_if_every_lane_is_taken() {
+        let order = ArrivalOrder::default();
+        let enqueue = || order.enqueue([order.free_lane(Key::from_u128(7), 3)].into_iter());
+        let mut tickets: Vec<_> = (0..4).map(|_| enqueue()).collect();
+        assert_eq!(tickets.iter().map(Ticket::has_to_wait).collect::<Vec<_>>(), [false, false, false, true]);
+        tickets.remove(1);
+        assert!(!enqueue().has_to_wait());
+    }
 
     #[test]
     fn a_request_waits_only_for_its_own_counters_and_leaves_nothing_behind() {

@@ -5,16 +5,21 @@
 
 use futures_util::future::{FutureExt as _, join_all};
 use leasehold_lease::recall::PROVISIONAL;
+use leasehold_limit::Algorithm;
 use leasehold_model::Nanos;
 use leasehold_shard::{Demand, is_pending};
 
 use super::{MultiShardAcquire, Part, is_denial};
-use crate::Host;
 use crate::spread::arrival_order::Ticket;
 use crate::time::timeout_at;
+use crate::{Host, Time};
 
 /// Requests that take turns could not keep up with a shaper that is faster than this per request.
 const ORDERED_SHAPER_REQUEST_TIME: Nanos = Nanos::from_millis(20);
+/// Legal callers wait for each other only if their requests take longer than this.
+const FLIGHT_TIME: Nanos = Nanos::from_millis(200);
+/// Bounds the search for a free lane. Requests under a shaper with more room do not wait.
+const LANES_MAX: u64 = 64;
 
 /// What the preview of a part shows, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,13 +60,22 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         is_full
     }
 
-    /// Concurrent requests would pass their previews together, so under a later shaper they take turns.
+    /// A burst would pass its previews together. So a request waits for those in flight: for all under a later shaper, and under the first
+    /// only if they would fill it, because other callers may share it.
     fn enqueue(&self, first: usize) -> Ticket<'a> {
-        let later =
-            self.parts[first + 1..].iter().filter(|part| part.has_shaper() && !self.has_short_timeout());
-        let slow =
-            later.flat_map(|part| part.acquire.demands.iter().filter(|demand| can_take_turns(part, demand)));
-        self.router.0.shaper_order.enqueue(slow.map(|demand| demand.key))
+        let (order, part) = (&self.router.0.shaper_order, &self.parts[first]);
+        // A flood that another limit refuses does not reach the shaper.
+        let has_lanes = first > 0 && !(0..first).any(|index| self.expects_refusal(index));
+        let lanes = part.acquire.demands.iter().filter(|_| has_lanes);
+        let mut keys: Vec<_> =
+            lanes.filter_map(|demand| Some(order.free_lane(demand.key, room(part, demand)?))).collect();
+        if !self.has_short_timeout() {
+            for part in self.parts[first + 1..].iter().filter(|part| part.has_shaper()) {
+                let slow = part.acquire.demands.iter().filter(|demand| can_take_turns(part, demand));
+                keys.extend(slow.map(|demand| demand.key));
+            }
+        }
+        order.enqueue(keys.into_iter())
     }
 
     /// Only one shaper can be asked last, so several are previewed before any is charged.
@@ -97,6 +111,19 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     fn expects_refusal(&self, index: usize) -> bool {
         self.router.0.recent_refusals.lock().expects_refusal(&self.parts[index], self.router.host().now())
     }
+
+    fn quarter_of_time_left(&self) -> Time {
+        let now = self.router.host().now();
+        now + self.deadline.since(now) / 4
+    }
+}
+
+/// How many such requests a shaper admits within [`FLIGHT_TIME`], if they are few.
+fn room(part: &Part, demand: &Demand) -> Option<u64> {
+    let limit = &demand.spec(&part.limits).filter(|_| !demand.shadow)?.limit;
+    let tokens = limit.cap().saturating_add(limit.refill_in(FLIGHT_TIME)?);
+    let requests = tokens.checked_div(demand.ask.max)?;
+    (matches!(limit.algorithm(), Algorithm::Shaper { .. }) && requests <= LANES_MAX).then_some(requests)
 }
 
 /// Whether requests can wait for each other on this counter, and still reach its rate. Calls between regions take too long.
