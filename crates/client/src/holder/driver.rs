@@ -31,12 +31,12 @@ pub(super) async fn run<U: Upstream>(
         let sleep_for = shared.schedule_wake();
         tokio::select! {
             biased;
-            _ = answered.recv_many(&mut answers, ANSWERS_MAX) => {}
             Some(notice) = async { Some(notices.as_mut()?.recv().await) } => match notice {
                 Ok(notice) => drop(shared.notify(notice)),
                 Err(RecvError::Lagged(lost)) => tracing::debug!(lost, "notices from owners were dropped"),
                 Err(RecvError::Closed) => notices = None,
             },
+            _ = answered.recv_many(&mut answers, ANSWERS_MAX) => {}
             () = shared.wake_driver.notified() => {}
             () = sleep(sleep_for) => {}
         }
