@@ -45,7 +45,7 @@ fn a_burst_leaves_others_the_end_of_a_large_shared_quota() {
     sweep(20, async |mut rng| {
         let shared = shared_limit(10_000, &["day"], &mut rng);
         let world = start(&format!("limit: {OWN_ROOM}/{}", rng.pick(&["s", "min"])), &shared, &mut rng);
-        use_up(&world, "all", 10_000 - 60).await;
+        use_up(&world, "all", 10_000 - 30).await;
         burst(&world, 1, &mut rng).await.map_err(|seen| format!("{shared}: {seen}"))
     });
 }
@@ -57,6 +57,36 @@ fn a_burst_into_a_long_queue_takes_nothing_from_a_shared_limit() {
         let world = start("limit: 100/day, algorithm: shaper, queue: 99", &shared, &mut rng);
         use_up(&world, "r0", 100 - OWN_ROOM).await;
         burst(&world, 1, &mut rng).await.map_err(|seen| format!("{shared}: {seen}"))
+    });
+}
+
+#[test]
+fn a_burst_over_many_paths_takes_nothing_from_a_shared_limit() {
+    sweep(20, async |mut rng| {
+        let own = rng.pick(&["limit: 5/s", "limit: 5/min, algorithm: shaper, queue: 4"]);
+        let shared = shared_limit(40, &["min"], &mut rng);
+        let world = start(
+            own,
+            &format!("{shared} }}\n  - {{ name: path, per: [user, path], limit: 1000/min"),
+            &mut rng,
+        );
+        burst(&world, 1, &mut rng).await.map_err(|seen| format!("{own}; {shared}: {seen}"))
+    });
+}
+
+#[test]
+fn bursts_that_a_shared_limit_refuses_take_no_turns_of_their_shapers() {
+    sweep(12, async |mut rng| {
+        let world = start("limit: 10/hour, algorithm: shaper, queue: 5", "limit: 20/min", &mut rng);
+        let calls: Vec<_> = (0..8).map(|user| Call::check(&user.to_string(), 1)).collect();
+        let place = rng.index(world.processes.len());
+
+        let answers = join_all(calls.iter().cycle().take(40).map(|call| world.send(place, call))).await;
+
+        let usage = join_all(calls.iter().map(|call| call.used(&world.processes[0]))).await;
+        let turns: u64 = usage.iter().map(|rules| rules[0].0).sum();
+        let admitted = answers.iter().filter(|answer| answer.is_allowed()).count();
+        expect((admitted, turns) == (20, 20), (admitted, turns))
     });
 }
 
@@ -77,7 +107,7 @@ async fn use_up(world: &World, rule: &'static str, tokens: u64) {
     pause(1_000).await;
 }
 
-/// Sends a burst beside the colleagues' single requests.
+/// Sends a burst, each request with another path, beside the colleagues' single requests.
 async fn burst(world: &World, cost: u64, rng: &mut Rng) -> Result<(), String> {
     let (places, is_hurried) = (rng.pick(&[&[0][..], &[3, 4, 5], &[0, 1]]), rng.one_in(2));
     let first_id = (!is_hurried && rng.one_in(3)).then(|| rng.below(1 << 60));
@@ -85,8 +115,9 @@ async fn burst(world: &World, cost: u64, rng: &mut Rng) -> Result<(), String> {
         pause(at_ms).await;
         u64::from(world.send(place, &if is_hurried { call.hurried() } else { call }).await.is_allowed())
     };
-    let own = (0..90).zip(places.iter().cycle()).map(|(nth, &place)| {
-        send(0, place, Call { id: first_id.map(|first| first + nth), ..Call::check("a", cost) })
+    let own = (0..90_u64).zip(places.iter().cycle()).map(|(nth, &place)| {
+        let path = Some(&*nth.to_string().leak());
+        send(0, place, Call { path, id: first_id.map(|first| first + nth), ..Call::check("a", cost) })
     });
     let others = (0..COLLEAGUES).map(|nth| send(nth, 2, Call::check(&nth.to_string(), cost)));
 

@@ -33,6 +33,7 @@ use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, RequestError, Router, Time, late};
 pub(super) use round::may_start_early;
+use scarcest::Remaining;
 
 /// One attempt at an acquire.
 pub(super) struct MultiShardAcquire<'a, H> {
@@ -45,6 +46,8 @@ pub(super) struct MultiShardAcquire<'a, H> {
     parts: Vec<Part>,
     /// A part that shares no round, because others are nearly used up too.
     goes_alone: Option<PartId>,
+    /// Empty except in a burst.
+    remaining: Remaining,
     /// The caller's.
     deadline: Time,
     check: Option<&'a RunningCheck>,
@@ -68,7 +71,17 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             router.0.recent_refusals.lock().sort(&mut parts, router.host().now());
         }
         let digest = carries_digest.then(|| acquire.digest(&batch.limits));
-        Self { router, batch, id_chosen_by, digest, parts, goes_alone: None, deadline, check }
+        Self {
+            router,
+            batch,
+            id_chosen_by,
+            digest,
+            parts,
+            goes_alone: None,
+            remaining: Remaining::new(),
+            deadline,
+            check,
+        }
     }
 
     pub(super) async fn run(mut self) -> Result<Reply, RequestError> {
@@ -84,9 +97,11 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         {
             self.all_at_once().await
         } else {
-            let burst = self.join_burst();
-            if let Some(burst) = burst.as_ref().filter(|burst| scarcest::needs_preview(burst)) {
-                Box::pin(self.put_scarcest_first(burst)).await;
+            let bursts = self.join_bursts();
+            if let Some(bursts) = &bursts
+                && let Some(first) = self.first_with_burst(bursts)
+            {
+                Box::pin(self.put_scarcest_first(first, bursts)).await;
             }
             let has_later_shaper = self.parts.iter().skip(1).any(Part::has_shaper);
             let _turn = if has_later_shaper && self.router.supports_request_binding() {

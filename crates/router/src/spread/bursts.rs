@@ -1,26 +1,24 @@
-//! Counts a node's requests in flight by their set of counters. Those with the same set are one caller's *burst*.
+//! Counts a node's multi-shard requests in flight for each counter, and lets them share a preview of it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use leasehold_model::Key;
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 use crate::Time;
 
-/// A burst that lasts longer is previewed again.
+/// A counter that stays busy for longer is previewed again.
 const PREVIEW_LIFETIME: Duration = Duration::from_millis(100);
 
-/// The tokens that counters have left. Those that did not answer are missing.
-pub(super) type Remaining = Arc<BTreeMap<Key, u64>>;
-type Preview = BoxFuture<'static, Remaining>;
+/// The tokens that a counter has left, if its owner answers.
+pub(super) type Preview = BoxFuture<'static, Option<u64>>;
 
-/// By a hash of the counters.
 #[derive(Default)]
-pub(crate) struct Bursts(Mutex<BTreeMap<u64, Burst>>);
+pub(crate) struct Bursts(Mutex<BTreeMap<Key, Burst>>);
 
 #[derive(Default)]
 struct Burst {
@@ -33,28 +31,38 @@ struct Burst {
 /// Counts a request until it is dropped.
 pub(super) struct BurstGuard<'a> {
     bursts: &'a Bursts,
-    hash: u64,
+    counted: SmallVec<[Counted; 4]>,
+}
+
+struct Counted {
+    key: Key,
     weight: u64,
-    /// The weight of the requests that were in flight when it came.
-    pub(super) weight_ahead: u64,
+    weight_ahead: u64,
 }
 
 impl Bursts {
-    /// `weight` must not be 0.
-    pub(super) fn join(&self, keys: impl Iterator<Item = Key>, weight: u64) -> BurstGuard<'_> {
-        let hash = keys.fold(0, |hash, key| key.high.wrapping_add(hash));
+    /// Adds a request's weight, which must not be 0, to each of its counters.
+    pub(super) fn join(&self, weights: impl Iterator<Item = (Key, u64)>) -> BurstGuard<'_> {
         let mut bursts = self.0.lock();
-        let burst = bursts.entry(hash).or_default();
-        burst.weight += weight;
-        BurstGuard { bursts: self, hash, weight, weight_ahead: burst.weight - weight }
+        let counted = weights.map(|(key, weight)| {
+            let burst = bursts.entry(key).or_default();
+            burst.weight += weight;
+            Counted { key, weight, weight_ahead: burst.weight - weight }
+        });
+        BurstGuard { bursts: self, counted: counted.collect() }
     }
 }
 
 impl BurstGuard<'_> {
-    /// The preview that the burst's requests share. `start` is called if there is no recent one.
-    pub(super) fn preview(&self, now: Time, start: impl FnOnce() -> Preview) -> Shared<Preview> {
+    /// The weight of the counter's requests that were in flight when this one came.
+    pub(super) fn weight_ahead(&self, key: Key) -> u64 {
+        self.counted.iter().find(|counted| counted.key == key).map_or(0, |counted| counted.weight_ahead)
+    }
+
+    /// The preview of one of its counters. `start` is called if there is no recent one.
+    pub(super) fn preview(&self, key: Key, now: Time, start: impl FnOnce() -> Preview) -> Shared<Preview> {
         let mut bursts = self.bursts.0.lock();
-        let preview = &mut bursts.get_mut(&self.hash).expect("a guard keeps its burst").preview;
+        let preview = &mut bursts.get_mut(&key).expect("a guard keeps its counters").preview;
         preview.take_if(|(expiry, _)| *expiry <= now);
         preview.get_or_insert_with(|| (now + PREVIEW_LIFETIME, start().shared())).1.clone()
     }
@@ -62,10 +70,13 @@ impl BurstGuard<'_> {
 
 impl Drop for BurstGuard<'_> {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut burst) = self.bursts.0.lock().entry(self.hash) {
-            burst.get_mut().weight -= self.weight;
-            if burst.get().weight == 0 {
-                burst.remove();
+        let mut bursts = self.bursts.0.lock();
+        for &Counted { key, weight, .. } in &self.counted {
+            if let Entry::Occupied(mut burst) = bursts.entry(key) {
+                burst.get_mut().weight -= weight;
+                if burst.get().weight == 0 {
+                    burst.remove();
+                }
             }
         }
     }
@@ -75,28 +86,32 @@ impl Drop for BurstGuard<'_> {
 mod tests {
     use super::*;
 
-    fn keys(highs: [u64; 2]) -> impl Iterator<Item = Key> {
-        highs.into_iter().map(|high| Key { high, low: 0 })
+    fn join(bursts: &Bursts, keys: [u128; 2]) -> BurstGuard<'_> {
+        bursts.join(keys.into_iter().map(|key| (Key::from_u128(key), 3)))
     }
 
     #[test]
-    fn requests_with_the_same_counters_in_any_order_are_one_burst_until_they_end() {
+    fn a_request_counts_for_each_of_its_counters_until_it_ends() {
         let bursts = Bursts::default();
-        let guards = [[1, 2], [2, 1], [1, 7], [1, 2]].map(|highs| bursts.join(keys(highs), 3));
-        assert_eq!(guards.each_ref().map(|guard| guard.weight_ahead), [0, 3, 0, 6]);
+        let guards = [[1, 1], [2, 1], [2, 7], [1, 2]].map(|keys| join(&bursts, keys));
+        assert_eq!(guards.each_ref().map(|guard| guard.weight_ahead(Key::from_u128(1))), [0, 6, 0, 9]);
         drop(guards);
         assert!(bursts.0.lock().is_empty());
     }
 
     #[test]
-    fn a_burst_shares_a_preview_until_that_expires() {
+    fn requests_share_a_preview_until_it_expires() {
         let (bursts, mut started) = (Bursts::default(), Vec::new());
-        let _first = bursts.join(keys([1, 2]), 1);
+        let _first = join(&bursts, [1, 2]);
         for ms in [0, 99, 100, 150] {
-            drop(bursts.join(keys([1, 2]), 1).preview(Time(0) + Duration::from_millis(ms), || {
-                started.push(ms);
-                Box::pin(std::future::pending())
-            }));
+            drop(join(&bursts, [1, 3]).preview(
+                Key::from_u128(1),
+                Time(0) + Duration::from_millis(ms),
+                || {
+                    started.push(ms);
+                    Box::pin(std::future::pending())
+                },
+            ));
         }
         assert_eq!(started, [0, 100]);
     }

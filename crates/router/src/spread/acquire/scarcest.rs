@@ -1,75 +1,101 @@
-//! Sends a [burst](crate::spread::bursts) first to the part with the least *room*: the number of such requests that it admits.
+//! Sends a burst first to the part with the least *room*: the number of such requests that it admits.
 //!
 //! The other parts then get only what they have room for. In any other order, the requests that are going to be refused would
 //! hold a shared limit's tokens until their rollbacks, and other callers would be refused.
 //!
-//! Invariant: this changes only the order of calls.
+//! Invariant: only a part that is known to have more room is moved back. Shapers have [their own order](super::shapers).
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{FutureExt as _, join_all};
 use leasehold_limit::{Limit, Operation, TokenRequest};
+use leasehold_model::Key;
 use leasehold_shard::{Acquire, Demand, Reply};
 
 use super::{MultiShardAcquire, Part};
 use crate::Host;
-use crate::spread::bursts::{BurstGuard, Remaining};
+use crate::spread::bursts::{BurstGuard, Preview};
 use crate::spread::refusers::AMPLE_DIVISOR;
 use crate::time::timeout_at;
 
-/// A request is previewed behind others of this total weight. The least weight is 1.
-const BURST_WEIGHT: u64 = 8;
-/// A request weighs as much as a burst if it costs this fraction (1/n) of a limit that may have to be rolled back.
-const BURST_DIVISOR: u64 = 32;
+/// A counter has a burst while requests of this total weight are in flight. The least weight is 1.
+const BURST_WEIGHT: u64 = 4;
+/// This fraction (1/n) of a limit weighs as much as a burst.
+const BURST_DIVISOR: u64 = 16;
 /// The nodes that a burst is expected to reach. Each sends its first requests in the usual order.
 const NODES: u64 = 3;
 const PREVIEW_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// The tokens that the previewed counters have left.
+pub(super) type Remaining = BTreeMap<Key, u64>;
+
 impl<'a, H: Host> MultiShardAcquire<'a, H> {
     /// `None` if the order does not matter or may not change, or if a preview would take too long.
-    pub(super) fn join_burst(&self) -> Option<BurstGuard<'a>> {
-        let is_near = || self.batch.limits.iter().all(|spec| !spec.limit.has_owner_region());
-        let keys = self.parts.iter().flat_map(charges).map(|(demand, _)| demand.key);
-        let weight = weight(&self.parts).filter(|_| is_near() && self.router.supports_request_binding())?;
-        Some(self.router.0.bursts.join(keys, weight))
+    pub(super) fn join_bursts(&self) -> Option<BurstGuard<'a>> {
+        let may_reorder = self.parts.len() > 1
+            && self.batch.limits.iter().all(|spec| !spec.limit.has_owner_region())
+            && self.router.supports_request_binding();
+        let weights =
+            self.parts.iter().flat_map(charges).map(|(demand, limit)| (demand.key, weight(demand, limit)));
+        may_reorder.then(|| self.router.0.bursts.join(weights))
     }
 
-    pub(super) async fn put_scarcest_first(&mut self, burst: &BurstGuard<'_>) {
-        let host = self.router.host();
-        let preview = burst.preview(host.now(), || self.read_remaining());
-        let Some(remaining) = timeout_at(host, self.quarter_of_time_left(), preview).await else { return };
-        let rooms: Vec<_> = self.parts.iter().map(|part| room(part, &remaining)).collect();
-        let unordered = NODES * BURST_WEIGHT.div_ceil(weight(&self.parts).unwrap_or(1));
-        let first = self.parts.iter().position(|part| charges(part).next().is_some());
-        let Some((first, scarcest)) = first.zip(scarcest(&rooms, unordered)) else { return };
-        self.parts[first..=scarcest].rotate_right(1);
+    /// The first part that has a burst, if a later one has other requests in flight too.
+    pub(super) fn first_with_burst(&self, bursts: &BurstGuard<'_>) -> Option<usize> {
+        let has_ahead =
+            |part, weight| charges(part).any(|(demand, _)| bursts.weight_ahead(demand.key) >= weight);
+        let first = self.parts.iter().position(|part| has_ahead(part, BURST_WEIGHT))?;
+        self.parts[first + 1..].iter().any(|part| has_ahead(part, 1)).then_some(first)
+    }
+
+    /// Reorders the parts from `first` on.
+    pub(super) async fn put_scarcest_first(&mut self, first: usize, bursts: &BurstGuard<'_>) {
+        self.remaining = self.preview_busy_counters(first, bursts).await;
+        let (parts, remaining) = (&mut self.parts[first..], &self.remaining);
+        let rooms: Vec<_> =
+            parts.iter().take_while(|part| !part.has_shaper()).map(|part| room(part, remaining)).collect();
+        let weight = charges(&parts[0]).map(|(demand, limit)| weight(demand, limit)).max().unwrap_or(1);
+        let Some(index) = scarcest(&rooms, NODES * BURST_WEIGHT.div_ceil(weight)) else { return };
+        let scarcest = parts[index].id();
+        parts[..=index].sort_by_key(|part| part.id() != scarcest && room(part, remaining).is_some());
         if rooms.iter().flatten().filter(|&&room| room < AMPLE_DIVISOR).count() > 1 {
-            self.goes_alone = Some(self.parts[first].id());
+            self.goes_alone = Some(scarcest);
         }
     }
 
-    fn read_remaining(&self) -> BoxFuture<'static, Remaining> {
-        let (router, parts) = (self.router.clone(), self.parts.clone());
-        let deadline = router.host().now() + PREVIEW_TIMEOUT;
+    /// Whether every other part is known to have more room, or is unlikely to refuse.
+    pub(super) fn has_least_room(&self, index: usize) -> bool {
+        let Some(least) = room(&self.parts[index], &self.remaining) else { return false };
+        let is_ample =
+            |part| charges(part).all(|(demand, limit)| demand.ask.max <= limit.cap() / AMPLE_DIVISOR);
+        let mut others = self.parts[..index].iter().chain(&self.parts[index + 1..]);
+        others.all(|part| room(part, &self.remaining).map_or_else(|| is_ample(part), |room| room > least))
+    }
+
+    async fn preview_busy_counters(&self, first: usize, bursts: &BurstGuard<'_>) -> Remaining {
+        let (host, mut previews) = (self.router.host(), Vec::new());
+        for part in &self.parts[first..] {
+            for (demand, _) in charges(part).filter(|(demand, _)| bursts.weight_ahead(demand.key) > 0) {
+                let preview = bursts.preview(demand.key, host.now(), || self.read_remaining(part, demand));
+                previews.push(preview.map(|tokens| Some((demand.key, tokens?))));
+            }
+        }
+        let previewed = timeout_at(host, self.quarter_of_time_left(), join_all(previews)).await;
+        previewed.unwrap_or_default().into_iter().flatten().collect()
+    }
+
+    fn read_remaining(&self, part: &Part, demand: &Demand) -> Preview {
+        let (router, shard, limits) = (self.router.clone(), part.shard, part.limits.clone());
+        let peek =
+            Acquire { demands: vec![Demand { ask: TokenRequest::PEEK, ..*demand }], ..Acquire::default() };
         Box::pin(async move {
-            let router = &router;
-            let previews = parts.iter().map(|part| async move {
-                let peeks = charges(part).map(|(demand, _)| Demand { ask: TokenRequest::PEEK, ..*demand });
-                let peek = Acquire { demands: peeks.collect(), ..Acquire::default() };
-                peek.demands.first()?;
-                let reply = router.preview_once(part.shard, &part.limits, &peek, deadline).await;
-                let Ok(Reply::Acquired(acquired)) = reply else { return None };
-                Some(peek.demands.into_iter().zip(acquired.decisions))
-            });
-            let decided = join_all(previews).await.into_iter().flatten().flatten();
-            Arc::new(decided.map(|(demand, decision)| (demand.key, decision.remaining)).collect())
+            let reply =
+                router.preview_once(shard, &limits, &peek, router.host().now() + PREVIEW_TIMEOUT).await;
+            let Ok(Reply::Acquired(acquired)) = reply else { return None };
+            Some(acquired.decisions.first()?.remaining)
         })
     }
-}
-
-pub(super) const fn needs_preview(burst: &BurstGuard<'_>) -> bool {
-    burst.weight_ahead >= BURST_WEIGHT
 }
 
 /// The demands that take tokens and can refuse the request. A part with a refund has none, because it must stay last.
@@ -82,24 +108,20 @@ fn charges(part: &Part) -> impl Iterator<Item = (&Demand, &Limit)> {
     })
 }
 
-/// `None` unless two parts have charges.
-fn weight(parts: &[Part]) -> Option<u64> {
-    let last = parts.iter().rposition(|part| charges(part).next().is_some())?;
-    let weights = parts[..last].iter().flat_map(charges).map(|(demand, limit)| {
-        demand.ask.max.saturating_mul(BURST_WEIGHT * BURST_DIVISOR).div_ceil(limit.cap().max(1))
-    });
-    Some(weights.max()?.clamp(1, BURST_WEIGHT))
+fn weight(demand: &Demand, limit: &Limit) -> u64 {
+    (demand.ask.max.saturating_mul(BURST_WEIGHT * BURST_DIVISOR) / limit.cap().max(1)).clamp(1, BURST_WEIGHT)
 }
 
+/// `None` if none of its counters was previewed.
 fn room(part: &Part, remaining: &Remaining) -> Option<u64> {
-    let rooms = charges(part).map(|(demand, limit)| {
-        let (&tokens, cost) = (remaining.get(&demand.key)?, demand.ask.max);
+    let rooms = charges(part).filter_map(|(demand, limit)| {
+        let (&tokens, cost) = (remaining.get(&demand.key)?, demand.ask.max.max(1));
         Some(if limit.operation() == Operation::Overdraw { tokens.div_ceil(cost) } else { tokens / cost })
     });
-    rooms.min()?
+    rooms.min()
 }
 
-/// The first part that has about the least room. One before the scarcest must also have room for the `unordered` requests that
+/// The first part that has about the least room. One that is moved back must also have room for the `unordered` requests that
 /// may be queued there. Otherwise requests in different orders could each take the last tokens of one limit, and all be refused.
 fn scarcest(rooms: &[Option<u64>], unordered: u64) -> Option<usize> {
     let least = *rooms.iter().flatten().min()?;

@@ -9,10 +9,10 @@ use leasehold_limit::Algorithm;
 use leasehold_model::Nanos;
 use leasehold_shard::{Demand, is_pending};
 
-use super::{MultiShardAcquire, Part, is_denial};
+use super::{MultiShardAcquire, Part, Remaining, is_denial};
+use crate::Host;
 use crate::spread::arrival_order::Ticket;
 use crate::time::timeout_at;
-use crate::{Host, Time};
 
 /// Requests that take turns could not keep up with a shaper that is faster than this per request.
 const ORDERED_SHAPER_REQUEST_TIME: Nanos = Nanos::from_millis(20);
@@ -41,7 +41,12 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         }
         let mut ticket = self.enqueue(first);
         if ticket.has_to_wait() {
-            timeout_at(self.router.host(), self.quarter_of_time_left(), ticket.turn()).await;
+            let turn = timeout_at(self.router.host(), self.quarter_of_time_left(), ticket.turn()).await;
+            // Those in flight will fill it, but a preview would not show that yet.
+            if turn.is_none() && self.has_short_timeout() && self.has_least_room(first) {
+                self.parts[..=first].rotate_right(1);
+                return Some(ticket);
+            }
             if self.advance_if_full(first).await {
                 return None;
             }
@@ -67,8 +72,9 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         // A flood that another limit refuses does not reach the shaper.
         let has_lanes = first > 0 && !(0..first).any(|index| self.expects_refusal(index));
         let lanes = part.acquire.demands.iter().filter(|_| has_lanes);
-        let mut keys: Vec<_> =
-            lanes.filter_map(|demand| Some(order.free_lane(demand.key, room(part, demand)?))).collect();
+        let mut keys: Vec<_> = lanes
+            .filter_map(|demand| Some(order.free_lane(demand.key, room(part, demand, &self.remaining)?)))
+            .collect();
         if !self.has_short_timeout() {
             for part in self.parts[first + 1..].iter().filter(|part| part.has_shaper()) {
                 let slow = part.acquire.demands.iter().filter(|demand| can_take_turns(part, demand));
@@ -111,17 +117,16 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     fn expects_refusal(&self, index: usize) -> bool {
         self.router.0.recent_refusals.lock().expects_refusal(&self.parts[index], self.router.host().now())
     }
-
-    fn quarter_of_time_left(&self) -> Time {
-        let now = self.router.host().now();
-        now + self.deadline.since(now) / 4
-    }
 }
 
 /// How many such requests a shaper admits within [`FLIGHT_TIME`], if they are few.
-fn room(part: &Part, demand: &Demand) -> Option<u64> {
+fn room(part: &Part, demand: &Demand, remaining: &Remaining) -> Option<u64> {
     let limit = &demand.spec(&part.limits).filter(|_| !demand.shadow)?.limit;
-    let tokens = limit.cap().saturating_add(limit.refill_in(FLIGHT_TIME)?);
+    let tokens = remaining
+        .get(&demand.key)
+        .copied()
+        .unwrap_or(limit.cap())
+        .saturating_add(limit.refill_in(FLIGHT_TIME)?);
     let requests = tokens.checked_div(demand.ask.max)?;
     (matches!(limit.algorithm(), Algorithm::Shaper { .. }) && requests <= LANES_MAX).then_some(requests)
 }
