@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use leasehold_decide::Usage;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{ALGORITHMS, Rng, expect, sweep};
+use crate::{ALGORITHMS, Rng, expect, sweep, sweep_with};
 
 /// What the caller's own limit admits of a burst.
 const OWN_ROOM: u64 = 5;
@@ -29,7 +29,7 @@ fn repeated_bursts_take_nothing_from_a_slower_shared_limit() {
 
 #[test]
 fn a_burst_at_the_end_of_a_large_quota_takes_nothing_from_a_small_shared_limit() {
-    sweep(40, async |mut rng| {
+    sweep_with(40, &[112, 312], async |mut rng| {
         let (cost, option) =
             (rng.pick(&[1, 100]), rng.pick(&["", "post_paid: true", "algorithm: fixed_window"]));
         let own = format!("limit: 5000/day, {option}");

@@ -39,7 +39,7 @@ pub(crate) struct Listener {
 }
 
 /// The owners, as a node's router reaches them.
-pub(crate) struct Routed(pub(crate) Router<Node>);
+pub(crate) struct Routed(Router<Node>);
 
 /// One sidecar's way to the nodes. An address is a node's index.
 struct Dialer {

@@ -22,7 +22,7 @@ const EXCUSED_SALT: u64 = u64::from_be_bytes(*b"excusals");
 /// The same for the key that a shadow rule locks.
 const SHADOW_SALT: u64 = u64::from_be_bytes(*b"shadowed");
 
-/// How long after it is given a refusal is normally stored at the latest.
+/// The longest usual time between giving a refusal and storing it.
 const STORE_DELAY_MAX: Nanos = Nanos::from_millis(200);
 
 /// A refusal under `block_for`.
@@ -66,7 +66,7 @@ impl Shard {
         self.table.get(demand.key).is_none_or(|counter| {
             let limit = &self.limits.get(counter.limit).spec.limit;
             let before = limit.decide(counter.state.get(), at.before(STORE_DELAY_MAX), TokenRequest::PEEK);
-            // A later charge has stored its refill, which a fast limit may have left over.
+            // If the counter was charged since, it shows the tokens of that time, which can include a refill.
             let gained = before.remaining.saturating_sub(demand.ask.min.saturating_sub(1));
             limit.refill_time(gained) > STORE_DELAY_MAX
         })

@@ -249,7 +249,10 @@ impl<U: Upstream> LeaseAuthority<U> {
             };
             // The denial of a counter's second demand does not say that the counter is empty.
             let is_first = || demands[..index].iter().all(|earlier| earlier.key != demand.key);
-            if decision.allowed || is_first() {
+            // A refused flood's leases would take the last tokens from other callers.
+            let counts_as_demand = || acquired.admitted || !self.has_few_requests_left(demand, decision);
+            let informs = if decision.allowed { counts_as_demand() } else { is_first() };
+            if informs {
                 // Lets the wallet cache the denial, or lease a key that has become busy.
                 self.inform_wallet(demand, limit, decision, demands.len());
             }

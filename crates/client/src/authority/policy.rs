@@ -118,6 +118,11 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
+    /// Whether a near owner has too little left for a lease to save much. The demand's cost must not be 0.
+    pub(super) fn has_few_requests_left(&self, demand: &Demand, decision: &Decision) -> bool {
+        decision.remaining / demand.ask.max < LEASED_REQUESTS_MIN && self.upstream().is_near(demand.key)
+    }
+
     /// Tells the wallet of a leasable counter that its owner has denied, or that is worth a lease. A quiet key costs no memory.
     pub(super) fn inform_wallet(
         &self,
@@ -130,8 +135,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let is_nearly_empty = || {
             (demands_in_request > 1 || limit.allowance() == 0)
                 && RefillSpeed::of(limit) == RefillSpeed::Slow
-                && decision.remaining / cost < LEASED_REQUESTS_MIN
-                && self.upstream().is_near(key)
+                && self.has_few_requests_left(demand, decision)
         };
         // Without a lease, a quiet holder that was refused would go on competing with a flood for each token.
         let needs_share = || {
