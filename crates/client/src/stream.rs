@@ -142,13 +142,13 @@ impl NodeStream {
         let running = Arc::clone(&shared);
         *shared.task.lock() = Some(tokio::spawn(async move {
             let stop = running.stop.clone();
-            // Answers that have arrived are read before their requests expire.
+            // Answers that have arrived are read before their requests expire. A flood of them can use up the task's budget.
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
-                () = connection::run(&running) => {}
                 () = direct::run(&running) => {}
-                () = running.expire() => {}
+                () = connection::run(&running) => {}
+                () = tokio::task::unconstrained(running.expire()) => {}
             }
             running.end();
         }));
