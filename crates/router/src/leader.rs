@@ -11,6 +11,7 @@
 mod busy;
 mod defer;
 mod entries;
+mod lockouts;
 mod prediction;
 mod reports;
 mod retry;
@@ -30,6 +31,7 @@ use leasehold_shard::{
 };
 
 use self::busy::BusyCounters;
+use self::lockouts::PendingLockouts;
 use crate::merge::{BATCH_COMMANDS_MAX, COMMANDS_WAITING_MAX};
 use crate::preview::Query;
 use crate::time::nanos;
@@ -101,6 +103,7 @@ pub struct Leader<T> {
     wants_flush: bool,
     /// Whether the last entry took [`SLOW_COMMIT`].
     is_slow: bool,
+    lockouts: PendingLockouts,
     recalls: Recalls,
     /// The usage streams to and from the shard's peers.
     streams: Streams,
@@ -156,6 +159,7 @@ impl<T> Leader<T> {
             busy: BusyCounters::default(),
             wants_flush: false,
             is_slow: false,
+            lockouts: PendingLockouts::default(),
             recalls: Recalls::default(),
             streams: Streams::default(),
             topology: None,
@@ -243,7 +247,7 @@ impl<T> Leader<T> {
     pub fn submit(
         &mut self,
         replica: Replica<'_>,
-        batch: Arc<Batch>,
+        mut batch: Arc<Batch>,
         timeout: Duration,
         ticket: impl FnOnce() -> T,
     ) -> Submitted {
@@ -251,6 +255,7 @@ impl<T> Leader<T> {
             return Submitted::Done(Err(AttemptError::Overloaded));
         }
         self.follow_replica(replica);
+        self.lockouts.review(&mut batch);
         let is_ordered =
             batch.commands.iter().any(|command| matches!(command, Command::Refund(_) | Command::Reset(_)));
         let mut replies = Vec::with_capacity(batch.commands.len());
@@ -395,6 +400,7 @@ impl<T> Leader<T> {
         let Some((entry, waiters)) = self.in_flight.take() else { return };
         self.uncommitted.applied();
         self.transfers.applied();
+        self.lockouts.expire(entry.at);
         self.should_retry = true;
         self.follow_refill(shard);
         if !entry.batch.commands.is_empty() || !entry.usage.charges.is_empty() {

@@ -308,13 +308,9 @@ impl<'a> Evaluator<'a> {
         let is_last_report = operation == Operation::Report
             && decision.remaining == 0
             && self.shard.replication.has_feature_level_10();
-        // A refusal from the last moment of a lockout must not start the next. Nor must one that a rollback has overtaken.
-        let is_outdated = if let Operation::Refuse(wait) = operation {
-            (wait < block_for && self.decide(i, TokenRequest::PEEK).allowed)
-                || self.shard.was_credited_since_refusal(demand, self.at)
-        } else {
-            false
-        };
+        // A refusal from the last moment of a lockout must not start the next.
+        let is_outdated = matches!(operation, Operation::Refuse(wait) if wait < block_for)
+            && self.decide(i, TokenRequest::PEEK).allowed;
         if demand.ask.is_peek()
             || is_outdated
             || !(is_last_report || matches!(decision.retry_after, Some(RetryAfter::In(_))))
@@ -330,7 +326,7 @@ impl<'a> Evaluator<'a> {
         {
             return Ok(decision);
         }
-        self.lockouts.push(LockingRefusal { locked_key, limit_index, shortfall });
+        self.lockouts.push(LockingRefusal { counter: demand.key, locked_key, limit_index, shortfall });
         // A refusal that a takeover's charge may have caused is excused: it starts no lockout.
         Ok(if decision.allowed || self.shard.is_refusal_excused(locked_key, spec, self.at) {
             decision

@@ -10,10 +10,10 @@
 
 use std::ops::Range;
 
-use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, TokenRequest, UNCOMMITTED_LOSS_MAX};
+use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use crate::{Demand, LimitSpec, Shard, StoredLimit};
+use crate::{Acquire, Demand, LimitSpec, Shard, StoredLimit};
 
 /// Derives a lockout's key from its counter's. The low half selects the shard and stays.
 const KEY_SALT: u64 = u64::from_be_bytes(*b"lockouts");
@@ -22,12 +22,10 @@ const EXCUSED_SALT: u64 = u64::from_be_bytes(*b"excusals");
 /// The same for the key that a shadow rule locks.
 const SHADOW_SALT: u64 = u64::from_be_bytes(*b"shadowed");
 
-/// The longest usual time between giving a refusal and storing it.
-const STORE_DELAY_MAX: Nanos = Nanos::from_millis(200);
-
 /// A refusal under `block_for`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LockingRefusal {
+    pub(crate) counter: Key,
     pub(crate) locked_key: Key,
     pub(crate) limit_index: usize,
     /// The tokens that it lacked.
@@ -61,15 +59,15 @@ impl Shard {
         excused < self.excused_max(spec, at)
     }
 
-    /// Whether the counter of a refusal that is only now stored has tokens for it that no refill explains.
-    pub(crate) fn was_credited_since_refusal(&self, demand: &Demand, at: Stamp) -> bool {
-        self.table.get(demand.key).is_none_or(|counter| {
-            let limit = &self.limits.get(counter.limit).spec.limit;
-            let before = limit.decide(counter.state.get(), at.before(STORE_DELAY_MAX), TokenRequest::PEEK);
-            // If the counter was charged since, it shows the tokens of that time, which can include a refill.
-            let gained = before.remaining.saturating_sub(demand.ask.min.saturating_sub(1));
-            limit.refill_time(gained) > STORE_DELAY_MAX
-        })
+    /// The counters whose lockouts `acquire` would start, each with the tokens that it lacks there.
+    #[must_use]
+    pub fn lockout_shortfalls(&self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Vec<(Key, u64)> {
+        if limits.iter().all(|spec| spec.limit.block_for().is_none()) {
+            return Vec::new();
+        }
+        let evaluation = self.evaluate(limits, &acquire.demands, self.time.read(at), None);
+        let refusals = evaluation.into_iter().flat_map(|evaluation| evaluation.lockouts);
+        refusals.map(|refusal| (refusal.counter, refusal.shortfall)).collect()
     }
 
     /// The tokens that recent takeovers charged. Such a charge is gone after [`UNCOMMITTED_LOSS_MAX`].

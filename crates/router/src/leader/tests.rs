@@ -1,5 +1,6 @@
 //! One leader over one shard, with the log and the clock in the test's hands.
 
+mod lockouts;
 mod long_limits;
 mod queries;
 mod retry;

@@ -70,6 +70,9 @@ impl<T> Leader<T> {
         if !acquire.remember_denial && projected.settled(limits, acquire, at).is_some() {
             return Some(reply);
         }
+        for (key, shortfall) in projected.lockout_shortfalls(limits, acquire, at) {
+            self.lockouts.add(key, shortfall, at);
+        }
         reply.mark_deferred();
         (!reply.is_provisional(limits, acquire)).then_some(reply)
     }

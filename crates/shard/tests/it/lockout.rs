@@ -1,6 +1,6 @@
 //! A refusal under `block_for` locks its key out for that long, and no longer.
 
-use leasehold_limit::{Operation, RetryAfter, Window};
+use leasehold_limit::RetryAfter;
 
 use super::*;
 
@@ -59,42 +59,6 @@ fn a_reset_or_a_milder_rule_ends_a_lockout() {
         let mut bench = locked_out();
         bench.limits = vec![LimitSpec { version: RulesVersion(2), ..locking(block_for) }];
         assert_eq!(retry_after(&mut bench, 100, 1), left.map(|left| RetryAfter::In(secs(left))));
-    }
-}
-
-/// For each algorithm, counter 1 is used up. Limit 1 stores a refusal.
-fn used_up() -> [Bench; 4] {
-    let bucket = Algorithm::TokenBucket { burst: 2 };
-    [bucket, Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog, Algorithm::SlidingCounter].map(
-        |algorithm| {
-            let limit = spec(algorithm, 2).limit.with_block_for(secs(900));
-            let limits = [limit.clone(), limit.with_operation(Operation::Refuse(secs(900)))];
-            let mut bench = Bench::new(limits.map(|limit| LimitSpec { limit, ..locking(900) }));
-            bench.shard = Shard::standalone(bench.bounds);
-            assert_eq!(retry_after(&mut bench, 0, 2), None);
-            bench
-        },
-    )
-}
-
-#[test]
-fn a_refusal_that_is_stored_after_the_rollback_of_its_cause_starts_no_lockout() {
-    for (refused_cost, returned, is_locked) in [(1, 0, true), (1, 1, false), (2, 1, true), (2, 2, false)] {
-        for mut bench in used_up() {
-            bench.one(secs(0), refund_as(1, 1, returned, START));
-            assert!(!bench.acquire(secs(0), [under(1, take(1, refused_cost))]).admitted);
-            let expected = is_locked.then_some(RetryAfter::In(secs(700)));
-            assert_eq!(retry_after(&mut bench, 200, 1), expected, "{returned} of {:?}", bench.limits[0]);
-        }
-    }
-}
-
-#[test]
-fn a_refusal_that_is_stored_just_after_a_refill_starts_its_lockout() {
-    for mut bench in used_up() {
-        let Some(RetryAfter::In(refill)) = retry_after(&mut bench, 0, 0) else { panic!("it has tokens") };
-        assert!(!bench.acquire(Nanos(refill.0 + 5_000_000), [under(1, take(1, 1))]).admitted);
-        assert!(retry_after(&mut bench, 200, 1).is_some(), "{:?}", bench.limits[0]);
     }
 }
 
