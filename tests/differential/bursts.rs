@@ -90,6 +90,37 @@ fn bursts_that_a_shared_limit_refuses_take_no_turns_of_their_shapers() {
     });
 }
 
+#[test]
+fn a_shaper_beside_the_callers_limit_lets_no_burst_through_to_a_shared_one() {
+    sweep(24, async |mut rng| {
+        let shaper = "per: [user], limit: 100/s, algorithm: shaper, shard_with: r0";
+        let (option, shared) = match rng.below(3) {
+            0 => ("queue: 50", shared_limit(40, &["day"], &mut rng)),
+            1 => ("queue: 2, shadow: true", shared_limit(40, &["day"], &mut rng)),
+            _ => ("queue: 50, shadow: true", "limit: 30/min, algorithm: shaper, queue: 20".to_owned()),
+        };
+        let others = format!("{shared} }}\n  - {{ name: shaper, {shaper}, {option}");
+        let world = start("limit: 5/s, algorithm: sliding_log", &others, &mut rng);
+        burst(&world, 1, &mut rng).await.map_err(|seen| format!("{others}: {seen}"))
+    });
+}
+
+/// Some callers' counters are on the shard of one shared limit.
+#[test]
+fn callers_take_two_shared_limits_in_the_same_order() {
+    sweep(24, async |mut rng| {
+        let limit = |tokens| format!("limit: {tokens}/month, algorithm: fixed_window, lease: never");
+        let world =
+            start(&limit(15), &format!("{} }}\n  - {{ name: less, {}", limit(20), limit(18)), &mut rng);
+        let calls: Vec<_> = (0..8).map(|user| Call::check(&user.to_string(), 1)).collect();
+
+        let answers = join_all((0..96).map(|nth| world.send(3 + nth % 3, &calls[nth % 8]))).await;
+
+        let admitted = answers.iter().filter(|answer| answer.is_allowed()).count();
+        expect(admitted == 18, admitted)
+    });
+}
+
 fn shared_limit(tokens: u64, periods: &[&str], rng: &mut Rng) -> String {
     let option = rng.pick(&["", "", "block_for: 5m", "lease: never"]);
     format!("limit: {tokens}/{}, algorithm: {}, {option}", rng.pick(periods), rng.pick(&ALGORITHMS))

@@ -103,7 +103,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             {
                 Box::pin(self.put_scarcest_first(first, bursts)).await;
             }
-            let has_later_shaper = self.parts.iter().skip(1).any(Part::has_shaper);
+            let has_later_shaper = self.parts.iter().skip(1).any(Part::has_enforced_shaper);
             let _turn = if has_later_shaper && self.router.supports_request_binding() {
                 Box::pin(self.put_full_shaper_first()).await
             } else {

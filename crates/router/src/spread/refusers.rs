@@ -15,7 +15,7 @@ use leasehold_limit::{Limit, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquired, Demand, LimitSpec};
 
-use super::split::{Part, PartId, peek_charge_shadow_order};
+use super::split::{Part, PartId, is_scarce, peek_charge_shadow_order};
 use crate::Time;
 
 /// Slots in the table of recent refusals. Colliding counters replace each other; keys are keyed
@@ -25,9 +25,7 @@ const TABLE_SLOTS: usize = 4 << 10;
 /// take the new tokens.
 const REFUSAL_MARGIN: Duration = Duration::from_secs(10);
 
-/// A limit is *ample*, or unlikely to refuse, if its capacity is at least this many times the cost.
-pub(super) const AMPLE_DIVISOR: u64 = 1_000;
-/// A limit that refills a token within this time is not ample, because a rollback would credit too
+/// A limit that refills a token within this time is not [ample](is_ample), because a rollback would credit too
 /// little.
 const ROLLBACK_TIME: Nanos = Nanos::from_millis(100);
 
@@ -113,7 +111,7 @@ impl RecentRefusals {
             let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
             // Parts that only peek go before those that charge, and parts with only shadow charges after them.
             let order = peek_charge_shadow_order(&part.acquire.demands);
-            (refunds, order, !never_fits(part), part.has_shaper(), Reverse(likeliest))
+            (refunds, order, !never_fits(part), part.has_enforced_shaper(), Reverse(likeliest))
         });
     }
 
@@ -191,7 +189,7 @@ fn is_large_post_paid_cost(part: &Part, demand: &Demand) -> bool {
 /// Whether a demand rarely refuses, and a rollback returns nearly all of its charge.
 fn is_ample(part: &Part, demand: &Demand) -> bool {
     demand.spec(&part.limits).is_some_and(|LimitSpec { limit, .. }| {
-        demand.ask.max.max(1) <= limit.cap() / AMPLE_DIVISOR
+        !is_scarce(limit, demand)
             && limit.block_for().is_none()
             && limit.refill_in(ROLLBACK_TIME).unwrap_or(0) == 0
     })

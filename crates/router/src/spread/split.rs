@@ -1,4 +1,4 @@
-//! Splits a multi-shard request into one *part* per shard, and merges the shards' replies. Pure.
+//! Splits a multi-shard request into *parts*, usually one per shard, and merges the shards' replies. Pure.
 //!
 //! Invariant: every demand is in exactly one part, in its original order. The merged reply has one
 //! decision per demand, in that order, and is admitted only if every part was, apart from unanswered optional parts.
@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_limit::late::WhenLate;
-use leasehold_limit::{Algorithm, Decision, Operation};
+use leasehold_limit::{Algorithm, Decision, Limit, Operation};
 use leasehold_model::{Key, Nanos, ShardId, Stamp};
 use leasehold_placement::Shards;
 use leasehold_shard::{
@@ -16,7 +16,10 @@ use smallvec::SmallVec;
 
 use crate::late;
 
-/// The demands of a request that go to one shard.
+/// A limit with room for fewer requests than this is *scarce*: a burst can use it up.
+pub(super) const SCARCE_BELOW: u64 = 1_000;
+
+/// Demands of a request that go to one shard together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
     pub(crate) shard: ShardId,
@@ -53,7 +56,19 @@ impl Part {
     /// Whether the part has a shaper, which cannot be rolled back because later requests are
     /// already scheduled behind it.
     pub(super) fn has_shaper(&self) -> bool {
-        self.limits.iter().any(|spec| matches!(spec.limit.algorithm(), Algorithm::Shaper { .. }))
+        self.limits.iter().any(is_shaper)
+    }
+
+    /// The same without shadow rules, which must not change the order of the enforced limits.
+    pub(super) fn has_enforced_shaper(&self) -> bool {
+        self.acquire
+            .demands
+            .iter()
+            .any(|demand| !demand.shadow && demand.spec(&self.limits).is_some_and(is_shaper))
+    }
+
+    fn needs_own_turn(&self) -> bool {
+        self.acquire.demands.iter().any(|demand| needs_own_turn(&self.limits, demand))
     }
 
     /// The demands, by index, whose decision does not tell what their counter has without the charge.
@@ -70,6 +85,25 @@ impl Part {
             .map(|(index, _)| index)
             .collect()
     }
+}
+
+fn is_shaper(spec: &LimitSpec) -> bool {
+    matches!(spec.limit.algorithm(), Algorithm::Shaper { .. })
+}
+
+pub(super) fn is_scarce(limit: &Limit, demand: &Demand) -> bool {
+    demand.ask.max.max(1) > limit.cap() / SCARCE_BELOW
+}
+
+/// Whether its place in the order matters. Two such counters that are on one shard by chance get separate parts. Otherwise
+/// callers would take their shared limits in different orders, and refuse each other.
+fn needs_own_turn(limits: &[LimitSpec], demand: &Demand) -> bool {
+    demand.spec(limits).is_some_and(|spec| {
+        let operation = spec.limit.operation();
+        let is_charge =
+            !demand.ask.is_peek() && !operation.is_unconditional() && operation != Operation::Hold;
+        is_charge && (is_shaper(spec) || (!demand.shadow && is_scarce(&spec.limit, demand)))
+    })
 }
 
 /// How far a part got.
@@ -100,12 +134,24 @@ pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Sha
     // Under a shared id, a shard can have only one part.
     let keys_apart = if acquire.id.is_none() { keys_sent_apart(limits, acquire) } else { Vec::new() };
     let (is_apart, is_mixed) = (|key| keys_apart.contains(&key), late::is_mixed(limits, acquire));
+    // Two parts of one shard cannot overlap their commits, which a short timeout needs.
+    let takes_turns = acquire.id.is_none()
+        && limits.iter().all(|spec| spec.limit.when_late() == WhenLate::Unspecified)
+        && only_shard(acquire.demands[..counters].iter().map(|demand| demand.key), shards).is_none();
     for (position, demand) in acquire.demands[..counters].iter().enumerate() {
         let shard = shards.of(demand.key);
-        let takes_it = |part: &Part| {
+        let mut candidates = parts.iter().enumerate().filter(|(_, part)| {
             part.shard == shard && is_apart(part.acquire.demands[0].key) == is_apart(demand.key)
-        };
-        let index = parts.iter().position(takes_it).unwrap_or_else(|| {
+        });
+        // Holds and `shard_with` keep the low half of a key.
+        let is_related =
+            |part: &Part| part.acquire.demands.iter().any(|other| other.key.low == demand.key.low);
+        let may_share =
+            |part: &Part| !(takes_turns && needs_own_turn(limits, demand) && part.needs_own_turn());
+        let related = candidates.clone().find(|(_, part)| is_related(part));
+        let existing =
+            related.or_else(|| candidates.find(|(_, part)| may_share(part))).map(|(index, _)| index);
+        let index = existing.unwrap_or_else(|| {
             let acquire = Acquire { demands: Vec::with_capacity(1), ..*acquire };
             parts.push(Part {
                 shard,

@@ -16,7 +16,7 @@ use leasehold_shard::{Acquire, Demand, Reply};
 use super::{MultiShardAcquire, Part};
 use crate::Host;
 use crate::spread::bursts::{BurstGuard, Preview};
-use crate::spread::refusers::AMPLE_DIVISOR;
+use crate::spread::split::{SCARCE_BELOW, is_scarce};
 use crate::time::timeout_at;
 
 /// A counter has a burst while requests of this total weight are in flight. The least weight is 1.
@@ -53,13 +53,16 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     pub(super) async fn put_scarcest_first(&mut self, first: usize, bursts: &BurstGuard<'_>) {
         self.remaining = self.preview_busy_counters(first, bursts).await;
         let (parts, remaining) = (&mut self.parts[first..], &self.remaining);
-        let rooms: Vec<_> =
-            parts.iter().take_while(|part| !part.has_shaper()).map(|part| room(part, remaining)).collect();
+        let rooms: Vec<_> = parts
+            .iter()
+            .take_while(|part| !part.has_enforced_shaper())
+            .map(|part| room(part, remaining))
+            .collect();
         let weight = charges(&parts[0]).map(|(demand, limit)| weight(demand, limit)).max().unwrap_or(1);
         let Some(index) = scarcest(&rooms, NODES * BURST_WEIGHT.div_ceil(weight)) else { return };
         let scarcest = parts[index].id();
         parts[..=index].sort_by_key(|part| part.id() != scarcest && room(part, remaining).is_some());
-        if rooms.iter().flatten().filter(|&&room| room < AMPLE_DIVISOR).count() > 1 {
+        if rooms.iter().flatten().filter(|&&room| room < SCARCE_BELOW).count() > 1 {
             self.goes_alone = Some(scarcest);
         }
     }
@@ -67,8 +70,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     /// Whether every other part is known to have more room, or is unlikely to refuse.
     pub(super) fn has_least_room(&self, index: usize) -> bool {
         let Some(least) = room(&self.parts[index], &self.remaining) else { return false };
-        let is_ample =
-            |part| charges(part).all(|(demand, limit)| demand.ask.max <= limit.cap() / AMPLE_DIVISOR);
+        let is_ample = |part| charges(part).all(|(demand, limit)| !is_scarce(limit, demand));
         let mut others = self.parts[..index].iter().chain(&self.parts[index + 1..]);
         others.all(|part| room(part, &self.remaining).map_or_else(|| is_ample(part), |room| room > least))
     }
@@ -99,7 +101,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
 }
 
 /// The demands that take tokens and can refuse the request. A part with a refund has none, because it must stay last.
-fn charges(part: &Part) -> impl Iterator<Item = (&Demand, &Limit)> {
+pub(super) fn charges(part: &Part) -> impl Iterator<Item = (&Demand, &Limit)> {
     let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
     let taking =
         part.acquire.demands.iter().filter(move |demand| !refunds && !demand.shadow && !demand.ask.is_peek());

@@ -5,10 +5,11 @@
 
 use futures_util::future::{FutureExt as _, join_all};
 use leasehold_lease::recall::PROVISIONAL;
-use leasehold_limit::Algorithm;
+use leasehold_limit::Limit;
 use leasehold_model::Nanos;
 use leasehold_shard::{Demand, is_pending};
 
+use super::scarcest::charges;
 use super::{MultiShardAcquire, Part, Remaining, is_denial};
 use crate::Host;
 use crate::spread::arrival_order::Ticket;
@@ -34,7 +35,7 @@ enum Outlook {
 impl<'a, H: Host> MultiShardAcquire<'a, H> {
     /// Later requests under the same shapers may wait until the result is dropped.
     pub(super) async fn put_full_shaper_first(&mut self) -> Option<Ticket<'a>> {
-        let first = self.parts.iter().position(Part::has_shaper)?;
+        let first = self.parts.iter().position(Part::has_enforced_shaper)?;
         // A preview takes a round trip, so the first shaper gets one only if it is likely to be full.
         if self.expects_refusal(first) && self.advance_if_full(first).await {
             return None;
@@ -71,12 +72,14 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         let (order, part) = (&self.router.0.shaper_order, &self.parts[first]);
         // A flood that another limit refuses does not reach the shaper.
         let has_lanes = first > 0 && !(0..first).any(|index| self.expects_refusal(index));
-        let lanes = part.acquire.demands.iter().filter(|_| has_lanes);
-        let mut keys: Vec<_> = lanes
-            .filter_map(|demand| Some(order.free_lane(demand.key, room(part, demand, &self.remaining)?)))
+        let mut keys: Vec<_> = charges(part)
+            .filter(|_| has_lanes)
+            .filter_map(|(demand, limit)| {
+                Some(order.free_lane(demand.key, room(limit, demand, &self.remaining)?))
+            })
             .collect();
         if !self.has_short_timeout() {
-            for part in self.parts[first + 1..].iter().filter(|part| part.has_shaper()) {
+            for part in self.parts[first + 1..].iter().filter(|part| part.has_enforced_shaper()) {
                 let slow = part.acquire.demands.iter().filter(|demand| can_take_turns(part, demand));
                 keys.extend(slow.map(|demand| demand.key));
             }
@@ -86,14 +89,15 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
 
     /// Only one shaper can be asked last, so several are previewed before any is charged.
     async fn preview_shapers_after(&mut self, first: usize) {
-        let shapers = (first + 1..self.parts.len()).filter(|&index| self.parts[index].has_shaper());
+        let shapers = (first + 1..self.parts.len()).filter(|&index| self.parts[index].has_enforced_shaper());
         let previews: Vec<_> =
             shapers.map(|index| self.outlook(index).map(move |outlook| (outlook, index))).collect();
         match join_all(previews).await.into_iter().min() {
             Some((Outlook::Refuses, index)) => self.parts[..=index].rotate_right(1),
             // It may yet be charged, so it overtakes only shapers, which are known to have room.
             Some((Outlook::Waits, index)) if self.outlook(first).await == Outlook::Passes => {
-                let overtaken = self.parts[..index].iter().rev().take_while(|part| part.has_shaper()).count();
+                let overtaken =
+                    self.parts[..index].iter().rev().take_while(|part| part.has_enforced_shaper()).count();
                 self.parts[index - overtaken..=index].rotate_right(1);
             }
             Some(_) | None => {}
@@ -119,16 +123,11 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     }
 }
 
-/// How many such requests a shaper admits within [`FLIGHT_TIME`], if they are few.
-fn room(part: &Part, demand: &Demand, remaining: &Remaining) -> Option<u64> {
-    let limit = &demand.spec(&part.limits).filter(|_| !demand.shadow)?.limit;
-    let tokens = remaining
-        .get(&demand.key)
-        .copied()
-        .unwrap_or(limit.cap())
-        .saturating_add(limit.refill_in(FLIGHT_TIME)?);
-    let requests = tokens.checked_div(demand.ask.max)?;
-    (matches!(limit.algorithm(), Algorithm::Shaper { .. }) && requests <= LANES_MAX).then_some(requests)
+/// How many such requests a shaper, or a limit in its part, admits within [`FLIGHT_TIME`], if they are few.
+fn room(limit: &Limit, demand: &Demand, remaining: &Remaining) -> Option<u64> {
+    let left = remaining.get(&demand.key).copied().unwrap_or(limit.cap());
+    let tokens = left.saturating_add(limit.refill_in(FLIGHT_TIME).unwrap_or(0));
+    tokens.checked_div(demand.ask.max).filter(|&requests| requests <= LANES_MAX)
 }
 
 /// Whether requests can wait for each other on this counter, and still reach its rate. Calls between regions take too long.
