@@ -93,7 +93,7 @@ fn once_quiet_usage_is_what_was_admitted_less_what_was_refunded() {
 
 #[test]
 fn a_flood_under_several_limits_gets_exactly_the_smallest() {
-    sweep_with(60, &[422, 1_751], async |mut rng| {
+    sweep_with(60, &[422, 677, 1_402, 1_582, 1_751, 2_045], async |mut rng| {
         let mut unused = vec![5, 5, 20, 20, 50, 50, 5_000];
         let sizes: Vec<u64> =
             (0..=rng.below(3)).map(|_| unused.swap_remove(rng.index(unused.len()))).collect();

@@ -133,7 +133,8 @@ pub struct Leader<T> {
 
 #[derive(Debug)]
 struct Waiter<T> {
-    ticket: T,
+    /// `None` for checks that were [returned](urgent), and get their replies when they are sent again.
+    ticket: Option<T>,
     batch: Arc<Batch>,
     /// The replies that need no entry, by position.
     replies: Vec<Option<Reply>>,
@@ -276,22 +277,26 @@ impl<T> Leader<T> {
         // The timeout of a multi-shard check includes the grace period already.
         let deadline =
             replica.at.after(nanos(if is_urgent && is_short(timeout) { timeout + GRACE } else { timeout }));
-        if is_urgent {
-            self.answer_urgent(replica, &batch, &mut replies);
-        }
+        let is_answered = is_urgent && self.answer_urgent(replica, &batch, &mut replies);
         // An empty batch moves the shard's time, which takes an entry.
         if !replies.is_empty() && replies.iter().all(Option::is_some) {
             return Submitted::Done(Ok(replies.into_iter().flatten().collect()));
         }
+        let (ticket, submitted) = if is_answered {
+            let answer = replies.iter().map(|reply| reply.clone().unwrap_or(late::SEND_AGAIN)).collect();
+            (None, Submitted::Done(Ok(answer)))
+        } else {
+            (Some(ticket()), Submitted::Waiting)
+        };
         self.commands_waiting += batch.commands.len();
         self.waiting.push_back(Waiter {
-            ticket: ticket(),
+            ticket,
             batch,
             replies,
             deadline,
             has_short_timeout: is_short(timeout),
         });
-        Submitted::Waiting
+        submitted
     }
 
     /// What an acquire would be answered now.
@@ -488,8 +493,8 @@ impl<T> Leader<T> {
         self.transfers.credited_elsewhere(key_high, replica.at);
     }
 
-    fn finish(&mut self, ticket: T, replies: Result<Vec<Reply>, AttemptError>) {
-        self.finished.push((ticket, replies));
+    fn finish(&mut self, ticket: Option<T>, replies: Result<Vec<Reply>, AttemptError>) {
+        self.finished.extend(ticket.map(|ticket| (ticket, replies)));
     }
 
     fn review_acquire(

@@ -12,7 +12,7 @@ use leasehold_limit::Operation;
 use leasehold_limit::check::RETRY_UNDECIDED;
 use leasehold_limit::late::GRACE;
 use leasehold_model::{Key, Nanos, Stamp};
-use leasehold_shard::{Batch, Command, Demand, LimitSpec, limit_index};
+use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, limit_index};
 
 use crate::time::nanos;
 
@@ -31,6 +31,14 @@ impl PendingLockouts {
     pub(super) fn add(&mut self, key: Key, shortfall: u64, refused_at: Stamp) {
         let shortfall = self.0.get(&key).map_or(shortfall, |earlier| earlier.shortfall.max(shortfall));
         self.0.insert(key, Pending { shortfall, refused_at });
+    }
+
+    /// Whether one was added at `at` for a counter of `acquire`.
+    pub(super) fn has_new(&self, acquire: &Acquire, at: Stamp) -> bool {
+        acquire
+            .demands
+            .iter()
+            .any(|demand| self.0.get(&demand.key).is_some_and(|pending| pending.refused_at == at))
     }
 
     /// Forgets the refusals that no router still tries to store.

@@ -12,30 +12,34 @@ use super::{Leader, Replica, may_wait_for_regions};
 use crate::late;
 
 impl<T> Leader<T> {
-    /// Adds those refusals to `replies`. A message is answered as a whole, so if any check has a reply, the rest are returned.
+    /// Adds those refusals to `replies`, and returns whether the message is answered now. It is answered as a whole, so if any
+    /// check has a reply, the rest are returned. Those that a lockout could overtake on their way back are also queued.
     pub(super) fn answer_urgent(
         &mut self,
         replica: Replica<'_>,
         batch: &Batch,
         replies: &mut [Option<Reply>],
-    ) {
+    ) -> bool {
         for position in 0..replies.len() {
             if replies[position].is_none() {
                 replies[position] = self.refusal(replica, batch, &replies[..position]);
             }
         }
-        if replies.iter().any(Option::is_some) {
-            replies
-                .iter_mut()
-                .filter(|reply| reply.is_none())
-                .for_each(|reply| *reply = Some(late::SEND_AGAIN));
-        } else {
-            for command in &batch.commands {
-                if let Command::Acquire(acquire) = command {
+        let is_answered = replies.iter().any(Option::is_some);
+        for (command, reply) in batch.commands.iter().zip(replies).filter(|(_, reply)| reply.is_none()) {
+            match command {
+                Command::Acquire(acquire)
+                    if !is_answered
+                        || (acquire.id.is_some() && self.lockouts.has_new(acquire, replica.at)) =>
+                {
                     self.uncommitted.reserve(acquire);
+                }
+                Command::Acquire(_) | Command::Lease(_) | Command::Refund(_) | Command::Reset(_) => {
+                    *reply = is_answered.then_some(late::SEND_AGAIN);
                 }
             }
         }
+        is_answered
     }
 
     /// The refusal of the command that follows those with the replies `earlier`.

@@ -112,3 +112,23 @@ fn a_reset_cancels_a_lockout_until_the_key_is_refused_again() {
         }
     }
 }
+
+#[test]
+fn a_lockout_does_not_overtake_the_checks_that_are_returned_with_its_refusal() {
+    for mut counter in used_up(Operation::Check) {
+        counter.roll_back(9, 1);
+        let [legal, refused] = [1, 2].map(|seq| {
+            let check = Acquire { id: Some(RequestId { session: 2, seq }), ..acquire(1, 1) };
+            batch(&counter.spec, Command::Acquire(check))
+        });
+        let commands = [&legal, &refused].map(|batch| batch.commands[0].clone()).into();
+        let Submitted::Done(Ok(replies)) = counter.group.submit(Batch { commands, ..legal.clone() }) else {
+            panic!("the refusal waits for a commit")
+        };
+        assert_eq!(replies[0], late::SEND_AGAIN);
+
+        counter.assert_lockout(late::refusal_to_store(&refused, &replies[1]).unwrap(), true);
+
+        assert!(matches!(counter.send(legal), Reply::Acquired(acquired) if acquired.admitted));
+    }
+}
