@@ -170,7 +170,7 @@ fn a_flood_gets_the_rate_of_any_limit_with_or_without_ids() {
 /// A counter is not decided from memory during a rollback's commit, so each late check could cause further ones.
 #[test]
 fn rollbacks_do_not_keep_a_legal_caller_refused() {
-    sweep(40, async |mut rng| {
+    sweep_with(40, &[102, 111, 250, 340], async |mut rng| {
         let (limit, gap_ms) = rng.pick(&[
             ("1000/s", 2),
             ("1000/s", 20),
