@@ -8,7 +8,7 @@ use leasehold_decide::{Decider as _, Hits, Settlement, Usage};
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
-use crate::{expect, sweep};
+use crate::{expect, sweep, sweep_with};
 
 const OPEN: &[&str] = &["shadow: true", "on_unavailable: allow", "on_unavailable: best_effort"];
 
@@ -109,7 +109,7 @@ fn both_limits_hold_far_from_the_owner_of_the_one_that_fails_open() {
 
 #[test]
 fn a_rule_that_fails_closed_is_charged_for_exactly_the_admitted_checks_of_a_burst() {
-    sweep(60, async |mut rng| {
+    sweep_with(60, &[407, 531, 1_840], async |mut rng| {
         let (closed, open) = (rng.pick(&[20, 100_000]), rng.pick(&[10, 30, 100_000]));
         let text = rules(&[
             &format!("limit: {closed}/year, algorithm: fixed_window, on_unavailable: deny"),

@@ -214,7 +214,7 @@ impl<T> Leader<T> {
         }
         // A refund or a refill may yet let the earlier attempt pass, and nobody would roll that back.
         if matches!(&reply, Some(Reply::Acquired(acquired)) if !acquired.admitted)
-            && self.is_retry_of_one_in_flight(command)
+            && self.is_retry_of_queued(command)
         {
             return None;
         }

@@ -6,6 +6,7 @@ use leasehold_control::FeatureLevels;
 use leasehold_model::{Nanos, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Entry, RefillLease};
 
+use super::prediction::SEARCHED_MAX;
 use super::{Leader, Next, Replica, Waiter, supports_recalls};
 use crate::merge::{BATCH_COMMANDS_MAX, BatchSize, Merger};
 use crate::{AttemptError, late};
@@ -91,13 +92,14 @@ impl<T> Leader<T> {
         Next::Propose(entry)
     }
 
-    /// Whether the entry in flight has an acquire with the same generated id.
-    pub(super) fn is_retry_of_one_in_flight(&self, command: &Command) -> bool {
+    /// Whether an acquire with the same generated id is in flight or waits for an entry.
+    pub(super) fn is_retry_of_queued(&self, command: &Command) -> bool {
         let Command::Acquire(Acquire { id: id @ Some(_), remember_denial: false, .. }) = command else {
             return false;
         };
-        let mut in_flight = self.in_flight.iter().flat_map(|(entry, _)| &entry.batch.commands);
-        in_flight.any(|other| matches!(other, Command::Acquire(other) if other.id == *id))
+        let in_flight = self.in_flight.iter().flat_map(|(entry, _)| &entry.batch.commands);
+        let waiting = self.waiting.iter().flat_map(|waiter| &waiter.batch.commands).take(SEARCHED_MAX);
+        in_flight.chain(waiting).any(|other| matches!(other, Command::Acquire(other) if other.id == *id))
     }
 
     /// Drops a waiter whose deadline has passed. No entry may be in flight.

@@ -12,7 +12,7 @@ use super::{Leader, Replica, Waiter};
 use crate::preview::fingerprint;
 
 /// Only this many commands at the front of the queue are searched.
-const SEARCHED_MAX: usize = 1 << 10;
+pub(super) const SEARCHED_MAX: usize = 1 << 10;
 
 impl<T> Leader<T> {
     /// A preview that is admitted only if the check is queued and is sure to fit, so that its router can go on to the next shard.
