@@ -162,3 +162,51 @@ fn concurrent_checks_with_ids_wait_for_their_claims() {
         expect(allowed == [true; 8] && left == [2], (beside, place, gap_ms, allowed, left))
     });
 }
+
+#[test]
+fn requests_that_another_limit_refuses_claim_nothing() {
+    sweep(24, async |mut rng| {
+        let (own, shared) = (rules(&["limit: 700/hour"]), "  - { name: all, limit: 1000/hour }");
+        let world = World::new(3, rng.below(u64::MAX), &format!("on_unavailable: deny\n{own}{shared}"));
+        let (place, has_ids) = (rng.index(world.processes.len()), rng.one_in(3));
+        pause(2_000).await;
+        world.send(place, &Call::check("flood", 200)).await;
+        pause(4_000).await;
+        let refused = async |nth| {
+            pause(50 * nth).await;
+            world.send(place, &Call { id: has_ids.then_some(nth), ..Call::check("flood", 600) }).await
+        };
+        let legal = async {
+            pause(2_000).await;
+            world.send((place + 1 + rng.index(2)) % 3, &Call::check("a", 700)).await
+        };
+
+        let (_, answer) = tokio::join!(join_all((0..80).map(refused)), legal);
+
+        expect(answer.is_allowed(), (place, has_ids, describe(&answer)))
+    });
+}
+
+#[test]
+fn a_flood_in_all_regions_leaves_others_the_rest_of_a_shared_limit() {
+    sweep(6, async |mut rng| {
+        let (own, shared) = (rules(&["limit: 60/s"]), "  - { name: all, limit: 180/s }");
+        let world = World::new(3, rng.below(u64::MAX), &format!("on_unavailable: deny\n{own}{shared}"));
+        let (has_ids, places) = (rng.one_in(2), rng.pick(&[1, 3]));
+        let send = async |at_ms, place, call| {
+            pause(at_ms).await;
+            world.send(place, &call).await
+        };
+        let flood =
+            (0..750).map(|_| send(rng.below(5_000), rng.index(3), Call::check("b", rng.pick(&[1, 2, 5]))));
+        let flood = join_all(flood);
+        let legal = (0..150).map(|nth| {
+            send(nth * 33, rng.index(places), Call { id: has_ids.then_some(nth), ..Call::check("a", 1) })
+        });
+
+        let (_, answers) = tokio::join!(flood, join_all(legal));
+
+        let refused: Vec<_> = answers.iter().filter(|answer| !answer.is_allowed()).map(describe).collect();
+        expect(refused.is_empty(), (has_ids, places, refused.len(), refused.last()))
+    });
+}

@@ -126,9 +126,7 @@ impl Shard {
             fits &= decision.allowed || demand.shadow;
             decisions.push(decision);
         }
-        // Even if another shard has left the request waiting for other regions, this shard must
-        // claim its tokens for the retry.
-        let admitted = fits && self.fits_strict_limits(limits, demands, &mut decisions, at) && may_admit;
+        let admitted = fits && may_admit && self.fits_strict_limits(limits, demands, &mut decisions, at);
         if admitted {
             evaluator.charge_all();
             evaluator.fit_bounds(demands, &mut decisions)?;

@@ -308,6 +308,9 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     async fn refused(&self, passed: Vec<Acquired>, denied: Acquired) -> Acquired {
         let (refuser, rest) = (&self.parts[passed.len()], &self.parts[passed.len() + 1..]);
 
+        if !refuser.lacks_tokens(&denied.decisions) {
+            self.claim_for_retry(rest);
+        }
         let denial = (self.id_chosen_by == IdChosenBy::Caller)
             .then_some(Denial { shard: refuser.shard, at: denied.at });
         let answer_by = self.router.refusal_deadline(self.deadline);
@@ -327,6 +330,17 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             timeout_at(self.router.host(), answer_by, self.reread_counters(part, outcome)).await;
         }
         merge_acquired(&self.parts, &outcomes)
+    }
+
+    /// Previews the strict parts of a request that only waits for other regions. Their leaders then claim its tokens too.
+    fn claim_for_retry(&self, parts: &[Part]) {
+        for part in parts.iter().filter(|part| part.limits.iter().any(|spec| spec.limit.is_strict())) {
+            let (router, part, deadline) = (self.router.clone(), part.clone(), self.deadline + GRACE);
+            self.router.host().spawn(Box::pin(async move {
+                let acquire = Acquire { id: None, ..part.acquire };
+                drop(router.preview_once(part.shard, &part.limits, &acquire, deadline).await);
+            }));
+        }
     }
 
     /// A preview is enough, unless the shard has usage to record, a lockout to start, or an answer to keep for a retry.

@@ -83,7 +83,8 @@ impl<H: Host> Router<H> {
         deadline: Time,
     ) -> Result<Reply, RequestError> {
         let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
-        if acquire.id.is_none() && self.supports_request_binding() {
+        if self.supports_request_binding() {
+            acquire.id = None;
             acquire.append_digest(&mut limits, Operation::BindRefused, 0);
         }
         self.preview_once(part.shard, &limits, &acquire, deadline).await

@@ -67,6 +67,13 @@ impl Part {
             .any(|demand| !demand.shadow && demand.spec(&self.limits).is_some_and(is_shaper))
     }
 
+    /// Whether an enforced limit refuses it for another reason than a wait for other regions.
+    pub(super) fn lacks_tokens<'a>(&self, decisions: impl IntoIterator<Item = &'a Decision>) -> bool {
+        self.acquire.demands.iter().zip(decisions).any(|(demand, decision)| {
+            !decision.allowed && !demand.shadow && !is_pending(&self.limits, demand, decision)
+        })
+    }
+
     fn needs_own_turn(&self) -> bool {
         self.acquire.demands.iter().any(|demand| needs_own_turn(&self.limits, demand))
     }
@@ -247,10 +254,7 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
         }
     }
     let is_denied = |part: &Part| {
-        part.indexes_in_request.iter().zip(&part.acquire.demands).any(|(&position, demand)| {
-            let decision = &merged.decisions[position];
-            !decision.allowed && !demand.shadow && !is_pending(&part.limits, demand, decision)
-        })
+        part.lacks_tokens(part.indexes_in_request.iter().map(|&position| &merged.decisions[position]))
     };
     let is_denied = !merged.admitted && parts.iter().any(is_denied);
     for part in parts.iter().filter(|_| !merged.admitted) {

@@ -299,10 +299,11 @@ impl Streams {
         // mattering once the partition is over, when every region has applied what this side admitted.
         let is_used_up =
             guard.is_some_and(|guard| guard.available(context) < units && !guard.is_partition_over(context));
+        let is_half_used = context.left.saturating_add(context.leased) <= spec.limit.cap() / 2;
         match (token_time > CONTENDED_TOKEN_TIME, is_used_up) {
             (true, true) => PENDING_RETRY,
             (true, false) if is_contended && is_over_limit => CONTENDED_RETRY,
-            (false, _) if is_used_up || is_contended => CONTENDED_RETRY,
+            (false, _) if is_used_up || (is_contended && (is_half_used || is_over_limit)) => CONTENDED_RETRY,
             _ => PROVISIONAL,
         }
     }
