@@ -118,3 +118,24 @@ fn a_refused_peek_and_a_refused_check_give_the_longer_retry_time() {
         expect(answer.violated().count() == 2, (place, describe(&answer)))
     });
 }
+
+#[test]
+fn a_caller_that_has_used_up_a_window_is_told_when_it_ends() {
+    sweep(16, async |mut rng| {
+        let limit = format!("limit: 300/5s, algorithm: {}", rng.pick(&["sliding_log", "fixed_window"]));
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[&limit]));
+        let (process, gap_ms) = (rng.index(world.processes.len()), 1 + rng.below(8));
+        let (started, mut refusals) = (Instant::now(), 0);
+        while started.elapsed().as_secs() < 16 {
+            let answer = world.send(process, &Call::check("a", 1)).await;
+            let wait = if let Some(RetryAfter::In(wait)) = answer.retry_after() { Some(wait) } else { None };
+            refusals = wait.map_or(0, |_| refusals + 1);
+            let mut decisions = answer.matched().filter_map(|rule| rule.decision());
+            let ends_in_time = decisions.all(|decision| decision.reset_after <= Nanos::from_millis(5_010));
+            // It can also wait for a fair share, before and after the window.
+            expect(refusals <= 3 && ends_in_time, (&limit, refusals, ends_in_time, describe(&answer)))?;
+            pause(wait.map_or(gap_ms, |wait| wait.millis_ceil() + 3)).await;
+        }
+        Ok(())
+    });
+}

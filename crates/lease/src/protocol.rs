@@ -97,7 +97,8 @@ pub struct LeaseReply {
     pub lifetime: Nanos,
     /// When tokens are scarce, how long the holder should deny locally until its fair share has accrued.
     pub gate: Option<Nanos>,
-    /// When the counter has a token again. `None` if `need` was met in full.
+    /// When the counter has a token again. `None` if `need` was met in full, except beside the gate of a prefetch that finds the
+    /// counter used up.
     pub retry_after: Option<RetryAfter>,
     /// Whole tokens that the counter has left after this request.
     pub remaining: u64,

@@ -90,6 +90,11 @@ impl Shard {
                         (leased.retry_after, leased.remaining) = (peek.retry_after, 0);
                     }
                     recalls.review_lease(counter, lease.ask.need, leased);
+                    // A holder that only prefetches would tell its callers to retry when its gate ends.
+                    let is_used_up = leased.remaining == 0 && !self.is_leased(lease.ask.key);
+                    if is_used_up && lease.ask.need == 0 && leased.gate.is_some() {
+                        leased.retry_after = peek.retry_after;
+                    }
                 }
             }
             (Command::Reset(reset), Reply::Reset(_)) => reset.keys.iter().for_each(|&key| recalls.reset(key)),

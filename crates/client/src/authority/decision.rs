@@ -96,6 +96,7 @@ fn next_token_wait_max(limit: &Limit, reset_after: Nanos) -> Nanos {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
             reset_after.min(limit.refill_time(1))
         }
-        Algorithm::FixedWindow(_) | Algorithm::SlidingLog | Algorithm::SlidingCounter => reset_after,
+        Algorithm::SlidingLog => reset_after.min(limit.period()),
+        Algorithm::FixedWindow(_) | Algorithm::SlidingCounter => reset_after,
     }
 }

@@ -116,7 +116,7 @@ impl<L> Entry<L> {
         }
         let empty_for = match leased.retry_after {
             Some(RetryAfter::In(wait)) if leased.remaining == 0 => Some(wait),
-            // The response to a prefetch has no retry time.
+            // The response to a prefetch may have no retry time.
             None if got == 0 && leased.remaining == 0 && now < self.retry_at => {
                 Some(self.retry_at.since(decided_at))
             }

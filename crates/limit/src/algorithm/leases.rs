@@ -40,16 +40,18 @@ impl Limit {
     /// When the counter of `decision` is fresh if its leased tokens are reported now. Its `reset_after` allows for their expiry.
     #[must_use]
     pub fn reset_without_leases(&self, decision: &Decision) -> Nanos {
-        let after_next_unit = match self.algorithm() {
-            Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => {
-                self.refill_time(self.cap().saturating_sub(decision.remaining.max(1))).0
-            }
-            Algorithm::SlidingLog => self.period().0,
-            Algorithm::SlidingCounter => self.period().0.saturating_mul(2),
+        let Nanos(next_unit) = decision.next_unit_after;
+        let longest = match self.algorithm() {
+            Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => self
+                .refill_time(self.cap().saturating_sub(decision.remaining.max(1)))
+                .0
+                .saturating_add(next_unit),
+            Algorithm::SlidingLog => self.period().0.max(next_unit),
+            Algorithm::SlidingCounter => self.period().0.saturating_mul(2).max(next_unit),
             // A window's leases end with it, and a shaper has none.
             Algorithm::FixedWindow(_) | Algorithm::Shaper { .. } => return decision.reset_after,
         };
-        Nanos(after_next_unit.saturating_add(decision.next_unit_after.0)).min(decision.reset_after)
+        Nanos(longest).min(decision.reset_after)
     }
 
     /// How long tokens may stay leased or unclaimed before callers lose much of the limit. A bucket loses nothing until it
