@@ -7,7 +7,7 @@ use leasehold_decide::{Decider as _, ResetTarget, Usage};
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
-use crate::{ALGORITHMS, Rng, expect, sweep};
+use crate::{ALGORITHMS, Rng, expect, sweep, sweep_with};
 
 const OPTIONS: [&str; 7] =
     ["", "", "", ", block_for: 1s", ", post_paid: true", ", lease: never", ", on_unavailable: deny"];
@@ -57,7 +57,7 @@ fn a_steady_flood_takes_nothing_from_a_shared_limit() {
 /// Its leases are never used up, so they last until they expire. Under a sliding counter the last one ends with the window.
 #[test]
 fn a_long_flood_loses_no_leased_tokens_on_a_slow_network() {
-    sweep(12, async |mut rng| {
+    sweep_with(12, &[39, 128], async |mut rng| {
         let (own, algorithm) = ("limit: 25/s, burst: 100".to_owned(), rng.pick(&ALGORITHMS));
         let shared = format!("limit: 6000/min, algorithm: {algorithm}");
         let flood = Flood { own, shared, cost: 100, gap_ms: 20, seconds: 12, ..Flood::default() };

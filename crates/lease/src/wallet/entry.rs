@@ -183,6 +183,10 @@ impl<L> Entry<L> {
     }
 
     pub(super) fn note_refusal_by_other_limit(&mut self, now: BootTime) {
+        if now >= self.demand_inflated_until {
+            self.empty_cell(now);
+            self.leases.end_early();
+        }
         self.demand_inflated_until = after(now, KEEP_EMPTY_FOR);
     }
 

@@ -20,6 +20,8 @@ const GENERATIONS_MAX: usize = 8;
 pub(super) struct Lease {
     pub(super) id: LeaseId,
     pub(super) deadline: BootTime,
+    /// A deadline that leaves time to return the rest, before the owner counts it as spent.
+    return_by: BootTime,
     granted: u64,
     spent: u64,
     returned: u64,
@@ -87,13 +89,14 @@ impl Leases {
         self.all.is_empty()
     }
 
-    pub(super) fn add(&mut self, id: LeaseId, granted: u64, deadline: BootTime) {
+    pub(super) fn add(&mut self, id: LeaseId, granted: u64, deadline: BootTime, return_by: BootTime) {
         if self.find(id).is_some() {
             return;
         }
         let lease = Lease {
             id,
             deadline,
+            return_by,
             granted,
             spent: 0,
             returned: 0,
@@ -105,6 +108,12 @@ impl Leases {
         };
         let index = self.all.partition_point(|other| other.deadline <= deadline);
         self.all.insert(index, lease);
+    }
+
+    /// Ends every lease in time for its return. Call [`Self::empty_cell`] first.
+    pub(super) fn end_early(&mut self) {
+        self.all.iter_mut().for_each(|lease| lease.deadline = lease.return_by);
+        self.all.sort_by_key(|lease| lease.deadline);
     }
 
     /// Tokens spent from the cell since the last call. Does not modify the cell.

@@ -67,14 +67,13 @@ impl<L> Entry<L> {
     fn take_lease(&mut self, in_flight: &InFlight, leased: &LeaseReply, shared: &mut Shared, now: BootTime) {
         let Some(id) = leased.lease.filter(|_| leased.granted > 0) else { return };
         // The holder stops early, by a margin for clock drift.
-        let mut lifetime = edge_lifetime(leased.lifetime.min(LIFETIME_MAX));
-        // The rest of the lease must reach the owner before it counts as spent there.
-        if now < self.demand_inflated_until {
-            let round_trips = now.since(in_flight.sent).0.saturating_mul(RETURN_ROUND_TRIPS);
-            lifetime.0 -= round_trips.clamp(lifetime.0 / RETURN_TIME_DIVISOR, lifetime.0);
-        }
+        let lifetime = edge_lifetime(leased.lifetime.min(LIFETIME_MAX));
+        let round_trips = now.since(in_flight.sent).0.saturating_mul(RETURN_ROUND_TRIPS);
+        let return_time = round_trips.clamp(lifetime.0 / RETURN_TIME_DIVISOR, lifetime.0);
         let from = if planted::is(Bug::TtlFromReply) { now } else { in_flight.sent };
-        self.leases.add(id, leased.granted, after(from, lifetime));
+        let return_by = after(from, Nanos(lifetime.0 - return_time));
+        let deadline = if now < self.demand_inflated_until { return_by } else { after(from, lifetime) };
+        self.leases.add(id, leased.granted, deadline, return_by);
         if in_flight.is_recalled {
             self.leases.recall();
         }
