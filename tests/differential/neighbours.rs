@@ -231,10 +231,11 @@ impl Flood {
         let passed = flood.iter().filter(|answer| answer.is_allowed()).count();
         let admitted = self.legal_cost * legal.len() as u64 + self.cost * passed as u64;
         let used = tokens - left().await;
+        let late = flood.iter().filter(|answer| answer.degraded).count();
         let refused: Vec<_> = legal.iter().filter(|answer| !answer.is_allowed()).map(describe).collect();
         expect(
             used <= admitted && refused.is_empty(),
-            (admitted, used, refused.len(), refused.first(), places, self),
+            (admitted, used, late, refused.len(), refused.first(), places, self),
         )
     }
 }

@@ -230,6 +230,7 @@ fn slots_are_released_renewed_and_expire() {
 
 #[test]
 fn deny_never_gives_more_slots_than_the_limit_through_faults() {
+    let never_full = Cell::new(0);
     sweep(20, async |mut rng| {
         let rules = rules(&["concurrency: 3, reservation_ttl: 3s, on_unavailable: deny", "limit: 1000/s"]);
         let world = World::new(rng.pick(&[1, 2, 3, 5]), rng.below(u64::MAX), &rules);
@@ -268,8 +269,11 @@ fn deny_never_gives_more_slots_than_the_limit_through_faults() {
         };
         let workers: Vec<_> = (0..8).map(|worker| work((worker, fork(&mut rng)))).collect();
         join(join_all(workers), disturb(&world, rng, true)).await;
-        (most.get() == 3).then_some(()).ok_or_else(|| format!("{} were in flight at most", most.get()))
+        never_full.update(|runs| runs + usize::from(most.get() < 3));
+        (most.get() <= 3).then_some(()).ok_or_else(|| format!("{} were in flight", most.get()))
     });
+    // Faults can keep a run from ever filling its slots, and it then shows nothing.
+    assert!(never_full.get() <= crate::seeds(20).count() / 100, "{never_full:?} runs left a slot free");
 }
 
 #[test]
