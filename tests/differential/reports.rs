@@ -81,7 +81,8 @@ fn a_report_that_waits_for_its_round_refuses_the_next_request() {
                 world.send(place, &usage).await
             },
             async {
-                pause(at_ms + 8).await;
+                // The report can wait 10 ms for its message to the leader.
+                pause(at_ms + 11).await;
                 world.send(next_place, &next).await
             }
         );

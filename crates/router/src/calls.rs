@@ -305,7 +305,9 @@ impl Calls {
             if let Some(failed) = failed {
                 self.attempt_failed(id, call, failed, true, now);
             } else if matches!(call.kind, Kind::Urgent | Kind::Returned) && replies == [late::SEND_AGAIN] {
-                self.enqueue(id, Call { kind: Kind::Returned, ..call });
+                let had_unknown_outcome = call.had_unknown_outcome
+                    || matches!(&call.request, Request::Commands(batch) if late::may_stay_queued(&batch.limits));
+                self.enqueue(id, Call { kind: Kind::Returned, had_unknown_outcome, ..call });
             } else {
                 let (attempts, repeated) = (call.attempts + 1, call.had_unknown_outcome);
                 let _ = call.done.send(Ok(Finished { replies, control, attempts, repeated }));

@@ -15,6 +15,11 @@ use leasehold_shard::{Acquire, Acquired, Batch, Command, LimitSpec, Reply, limit
 pub(crate) const SEND_AGAIN: Reply =
     Reply::Acquired(Acquired { admitted: false, at: Stamp::ZERO, decisions: Vec::new() });
 
+/// Whether a check that got [`SEND_AGAIN`] can also have been queued, ahead of a lockout.
+pub(crate) fn may_stay_queued(limits: &[LimitSpec]) -> bool {
+    limits.iter().any(|spec| spec.limit.block_for().is_some())
+}
+
 /// Returns what holds for the batch as a whole, and marks all its limits with that unless it is [mixed](is_mixed).
 pub(crate) fn classify(batch: &mut Batch, timeout: Duration, level: u32) -> WhenLate {
     let when_late = match &batch.commands[..] {

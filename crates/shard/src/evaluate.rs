@@ -306,7 +306,7 @@ impl<'a> Evaluator<'a> {
         let is_last_report = operation == Operation::Report
             && decision.remaining == 0
             && self.shard.replication.has_feature_level_10();
-        // A refusal from the last moment of a lockout must not start the next.
+        // A refusal from the last moment of a lockout must not start the next. Nor must one whose tokens have returned.
         let is_outdated = matches!(operation, Operation::Refuse(wait) if wait < block_for)
             && self.decide(i, TokenRequest::PEEK).allowed;
         if demand.ask.is_peek()

@@ -90,9 +90,14 @@ impl Shard {
                         (leased.retry_after, leased.remaining) = (peek.retry_after, 0);
                     }
                     recalls.review_lease(counter, lease.ask.need, leased);
-                    // A holder that only prefetches would tell its callers to retry when its gate ends.
+                    // A holder that only prefetches would tell its callers to retry when its gate ends. For a region's share, a retry
+                    // time would start a transfer.
                     let is_used_up = leased.remaining == 0 && !self.is_leased(lease.ask.key);
-                    if is_used_up && lease.ask.need == 0 && leased.gate.is_some() {
+                    if is_used_up
+                        && lease.ask.need == 0
+                        && leased.gate.is_some()
+                        && counter.limit.region_share().is_none()
+                    {
                         leased.retry_after = peek.retry_after;
                     }
                 }

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use leasehold_limit::Operation;
 use leasehold_limit::check::RETRY_UNDECIDED;
-use leasehold_limit::late::GRACE;
 use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, limit_index};
 
-use crate::time::nanos;
+/// Longer than any short timeout with its grace period.
+const KEPT_FOR: Nanos = Nanos::from_secs(1);
 
 /// By the key of the counter that refused.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl PendingLockouts {
 
     /// Forgets the refusals that no router still tries to store.
     pub(super) fn expire(&mut self, at: Stamp) {
-        self.0.retain(|_, pending| at.since(pending.refused_at) <= nanos(2 * GRACE));
+        self.0.retain(|_, pending| at.since(pending.refused_at) <= KEPT_FOR);
     }
 
     /// Counts the tokens that a batch returns, and takes the cancelled lockouts out of the refusals that it stores.
@@ -91,15 +91,14 @@ impl PendingLockouts {
         }
     }
 
-    /// The limit for a demand that stores a refusal, if its lockout is cancelled.
+    /// The limit for a demand that stores a refusal, if its lockout is cancelled. With a retry time below `block_for`, the shard
+    /// starts one only if the counter is still empty, as after a credit that had no effect.
     fn without_lockout(&self, limits: &[LimitSpec], demand: &Demand) -> Option<LimitSpec> {
         let spec = demand.spec(limits)?;
         let Operation::Refuse(wait) = spec.limit.operation() else { return None };
         self.0.get(&demand.key).filter(|pending| pending.shortfall == 0)?;
-        let refusal = Operation::Refuse(wait.min(RETRY_UNDECIDED));
-        Some(LimitSpec {
-            limit: spec.limit.clone().with_operation(refusal).with_block_for(Nanos::ZERO),
-            ..*spec
-        })
+        let below_block_for = Nanos(spec.limit.block_for()?.0 - 1);
+        let refusal = Operation::Refuse(wait.min(RETRY_UNDECIDED).min(below_block_for));
+        Some(LimitSpec { limit: spec.limit.clone().with_operation(refusal), ..*spec })
     }
 }

@@ -1,7 +1,7 @@
 //! Answers queued checks from memory once the entry that they waited for is applied. Otherwise they would wait for a second
 //! commit, which would in turn hold up their counters' next checks.
 //!
-//! Invariant: no check overtakes a queued command that names one of its counters, except a rollback that it passes without.
+//! Invariant: no new check overtakes a queued command that names one of its counters, except a rollback that it passes without.
 //! Behind that it could be late and be rolled back in turn, and so could every check after it.
 
 use std::collections::BTreeSet;
@@ -18,8 +18,7 @@ impl<T> Leader<T> {
             return;
         }
         let (mut named, mut rolled_back) = (BTreeSet::new(), BTreeSet::new());
-        for _ in 0..self.waiting.len() {
-            let Some(mut waiter) = self.waiting.pop_front() else { break };
+        for mut waiter in mem::take(&mut self.waiting) {
             if waiter.deadline <= replica.at {
                 self.commands_waiting -= waiter.batch.commands.len();
                 self.expire(waiter, replica.at);
@@ -29,15 +28,19 @@ impl<T> Leader<T> {
             for (command, reply) in
                 commands.iter().zip(&mut waiter.replies).filter(|(_, reply)| reply.is_none())
             {
-                if let Command::Acquire(acquire) = command
-                    && !acquire.remember_denial
-                {
+                if let Command::Acquire(acquire) = command {
                     let is_in = |keys: &BTreeSet<_>| command.keys().any(|key| keys.contains(&key));
                     let passes = || {
                         let preview = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);
                         matches!(preview, Reply::Acquired(acquired) if acquired.admitted)
                     };
-                    if !is_in(&named) && (!is_in(&rolled_back) || passes()) {
+                    let has_turn = if acquire.id.is_some_and(|id| replica.shard.cached_reply(id).is_some()) {
+                        // A rollback may revoke the reply that this retry would get.
+                        !is_in(&rolled_back)
+                    } else {
+                        !acquire.remember_denial && !is_in(&named) && (!is_in(&rolled_back) || passes())
+                    };
+                    if has_turn {
                         self.uncommitted.dequeue(acquire);
                         *reply = self.answer(replica, limits, command);
                     }

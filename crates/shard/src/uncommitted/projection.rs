@@ -7,7 +7,7 @@ use leasehold_model::{Key, Stamp};
 use super::Uncommitted;
 use crate::evaluate::LimitRef;
 use crate::lockout::{excused_key, lockable_keys, lockout_key};
-use crate::{Acquire, Command, LimitSpec, Shard, StoredLimit};
+use crate::{Acquire, Command, LimitSpec, Shard, StoredLimit, hold_key};
 
 /// A command that waits for its commit.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +31,14 @@ impl<'a> QueuedCommand<'a> {
         let indexed = demands.iter().map(|demand| (demand.key, demand.limit)).chain(lease);
         indexed.filter_map(move |(key, limit)| Some((key, self.limits.get(usize::try_from(limit).ok()?)?)))
     }
+
+    /// The holds of the reservations that it settles, renews or rolls back.
+    fn holds(self) -> impl Iterator<Item = Key> {
+        let last_item = if let Command::Refund(refund) = self.command { refund.items.last() } else { None };
+        let settled =
+            self.counters().filter_map(|(key, spec)| Some(hold_key(key, spec.limit.operation().hold()?)));
+        settled.chain(last_item.filter(|item| item.cost == 0).map(|item| item.key))
+    }
 }
 
 impl Uncommitted {
@@ -49,6 +57,10 @@ impl Uncommitted {
             leader_permissions: shard.leader_permissions.clone(),
             ..Shard::standalone(shard.bounds)
         };
+        for key in ahead.iter().flat_map(|queued| queued.holds()).filter(|key| !first_uses.contains_key(key))
+        {
+            copy_stored(shard, &mut copy, key);
+        }
         for (key, (spec, at)) in first_uses {
             self.copy_counter(shard, &mut copy, key, spec, at);
         }
@@ -71,9 +83,13 @@ impl Uncommitted {
             copy.table.put(key, copy.limits.intern(&StoredLimit { spec, carried: loaded.carried }), state);
         }
         for key in lockable_keys(key).into_iter().flat_map(|key| [lockout_key(key), excused_key(key)]) {
-            if let Some((limit, state)) = shard.counter(key) {
-                copy.table.put(key, copy.limits.intern(limit), state);
-            }
+            copy_stored(shard, copy, key);
         }
+    }
+}
+
+fn copy_stored(shard: &Shard, copy: &mut Shard, key: Key) {
+    if let Some((limit, state)) = shard.counter(key) {
+        copy.put_counter(key, limit, state);
     }
 }

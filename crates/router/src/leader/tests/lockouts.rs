@@ -2,7 +2,7 @@
 
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::{Operation, RetryAfter};
-use leasehold_shard::{Acquired, Refund, RefundItem};
+use leasehold_shard::{Acquired, Refund, RefundItem, hold_key};
 
 use super::*;
 
@@ -95,6 +95,33 @@ fn rollbacks_cancel_a_lockout_once_they_cover_what_its_request_lacked() {
             (0..after).for_each(|seq| counter.roll_back(seq, 1));
             counter.assert_lockout(refusal, is_locked);
         }
+    }
+}
+
+#[test]
+fn a_check_behind_the_settlement_that_frees_its_tokens_passes() {
+    for mut counter in used_up(Operation::Check) {
+        let (spec, mut reserve) = (counter.spec.clone(), acquire(2, counter.spec.limit.n()));
+        let settle = Command::Acquire(reserve.clone());
+        reserve.demands.push(Demand { key: hold_key(key(2), 7), limit: 1, ..acquire(2, 1).demands[0] });
+        let limits = vec![spec.clone(), spec.hold(BLOCK_FOR)];
+        counter.send(Batch { limits, ..batch(&spec, Command::Acquire(reserve)) });
+        let limit = spec.limit.stored().with_operation(Operation::Settle { hold: 7, cost: 1 });
+        counter.group.submit(batch(&LimitSpec { limit, ..spec }, settle));
+
+        assert!(!counter.group.check_from_memory(&spec, 2, 1));
+
+        assert!(matches!(&counter.group.commit()[1], Reply::Acquired(acquired) if acquired.admitted));
+    }
+}
+
+#[test]
+fn a_settlement_that_credits_nothing_cancels_no_lockout() {
+    for mut counter in used_up(Operation::Check) {
+        let refusal = counter.refuse(1);
+        let limit = counter.spec.limit.stored().with_operation(Operation::Settle { hold: 7, cost: 0 });
+        counter.send(batch(&LimitSpec { limit, ..counter.spec }, Command::Acquire(acquire(1, 2))));
+        counter.assert_lockout(refusal, true);
     }
 }
 

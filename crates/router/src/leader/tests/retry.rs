@@ -35,6 +35,18 @@ fn a_check_does_not_overtake_a_reset() {
 }
 
 #[test]
+fn a_retry_of_the_check_in_flight_needs_no_second_commit() {
+    let mut group = LeaderAndShard::new();
+    let check =
+        Acquire { id: Some(RequestId { session: 7, seq: 0 }), remember_denial: true, ..acquire(1, 1) };
+    let check = batch(&per_minute_bucket(), Command::Acquire(check));
+    group.submit(check.clone());
+    assert!(group.propose() && !group.check_from_memory(&per_minute_bucket(), 1, 10));
+    group.submit(check);
+    assert_eq!(finished_without_an_entry(&mut group), 1);
+}
+
+#[test]
 fn copies_of_a_request_are_charged_once() {
     let mut group = committing();
     let copy = Acquire { id: Some(RequestId { session: 7, seq: 0 }), ..acquire(1, 1) };
