@@ -29,7 +29,10 @@ impl<T> Leader<T> {
         }
 
         let queued = sharing_a_counter(self.queued(replica), acquire);
-        let is_wanted = |queued: &QueuedCommand<'_>, has_id: bool| matches!(queued.command, Command::Acquire(other) if other.id.is_some() == has_id && fingerprint(other) == wanted);
+        let is_wanted = |queued: &QueuedCommand<'_>, has_id: bool| {
+            let Command::Acquire(other) = queued.command else { return false };
+            other.id.is_some() == has_id && fingerprint(other) == wanted
+        };
         // Under an id the first copy decides. Without one, it can be any of the equal checks.
         let first_copy = queued.iter().position(|queued| is_wanted(queued, true));
         let position = first_copy.or_else(|| queued.iter().rposition(|queued| is_wanted(queued, false)));
