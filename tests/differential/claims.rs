@@ -189,7 +189,7 @@ fn requests_that_another_limit_refuses_claim_nothing() {
 
 #[test]
 fn a_flood_in_all_regions_leaves_others_the_rest_of_a_shared_limit() {
-    sweep(6, async |mut rng| {
+    sweep_with(6, &[162], async |mut rng| {
         let (own, shared) = (rules(&["limit: 60/s"]), "  - { name: all, limit: 180/s }");
         let world = World::new(3, rng.below(u64::MAX), &format!("on_unavailable: deny\n{own}{shared}"));
         let (has_ids, places) = (rng.one_in(2), rng.pick(&[1, 3]));

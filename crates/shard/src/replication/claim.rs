@@ -123,6 +123,11 @@ impl OwnClaim {
         self.is_waiting && self.need >= units && at.since(self.requested_at) < HALF_LIFE
     }
 
+    /// Whether requests wait for the claim, or may do so beside one that was just served.
+    pub(super) fn has_waiters(&self, at: Stamp) -> bool {
+        (self.is_waiting && self.is_active(at)) || at.since(self.waited_at) < HALF_LIFE
+    }
+
     /// Notes a lease request that wanted `wanted` units and got `granted`.
     pub(super) fn lease(&mut self, wanted: u64, granted: u64, at: Stamp) {
         self.note(granted, at);

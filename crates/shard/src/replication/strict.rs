@@ -82,11 +82,14 @@ impl Shard {
         }
         let (context, _) = self.guard_context(ask.key, spec, at);
         let room = self.admissible(ask.key, spec, context);
-        let lasts =
-            self.replication.guards.get(&ask.key).map_or(Nanos::ZERO, |guard| guard.claim_valid_for(context));
+        let guard = self.replication.guards.get(&ask.key);
+        let lasts = guard.map_or(Nanos::ZERO, |guard| guard.claim_valid_for(context));
+        // Waiting requests poll, so a prefetch could take each claim ahead of them.
+        let yields = ask.need == 0 && guard.is_some_and(|guard| guard.own_claim.has_waiters(at));
         let lifetime = Nanos(lasts.0.saturating_sub(LEASE_MARGIN.0));
         let need = ask.need.min(room.total);
-        let want = if lifetime < LEASE_MARGIN { need } else { ask.want.min(room.claimed).max(need) };
+        let want =
+            if yields || lifetime < LEASE_MARGIN { need } else { ask.want.min(room.claimed).max(need) };
         Cow::Owned(LeaseRequest { need, want, lifetime: ask.lifetime.min(lifetime), ..ask.clone() })
     }
 
