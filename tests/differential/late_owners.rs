@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use leasehold_decide::{Decider as _, Settlement};
 
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, expect, sweep};
+use crate::{Rng, expect, sweep, sweep_with};
 
 const QUOTA: &str = "limit: 1000/year, algorithm: fixed_window";
 
@@ -116,7 +116,7 @@ fn a_reservation_that_fails_open_after_200_ms_is_settled_on_all_its_limits() {
 
 #[test]
 fn a_flood_far_from_its_owner_gets_its_rate_and_pays_only_for_that() {
-    sweep(16, async |mut rng| {
+    sweep_with(16, &[275, 323], async |mut rng| {
         let (rate, percent) = (rng.pick(&[10, 30, 100]), rng.pick(&[130, 400]));
         let bucket = format!("limit: {rate}/s, lease: never");
         let text = rules(&[&bucket, "limit: 100000/day, algorithm: fixed_window"]);

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::concurrent::{disturb, fork};
 use crate::world::{Call, World, pause, rules};
-use crate::{ALGORITHMS, Rng, simulate, sweep};
+use crate::{ALGORITHMS, Rng, expect, simulate, sweep};
 
 fn everywhere(fields: &[&str], test: impl AsyncFn(&World)) {
     for (seed, (regions, mode)) in (0..).zip([(1, "allow"), (3, "allow"), (3, "deny")]) {
@@ -392,6 +392,33 @@ fn a_lockout_ends_if_a_reservation_that_caused_it_is_settled_for_less() {
             });
         }
     }
+}
+
+#[test]
+fn settlements_in_several_regions_end_a_lockout_only_if_together_they_return_enough() {
+    sweep(60, async |mut rng| {
+        let (algorithm, mode) = (rng.pick(&ALGORITHMS), rng.pick(&["allow", "deny"]));
+        let rule = format!("limit: 10/day, algorithm: {algorithm}, block_for: 1h, on_unavailable: {mode}");
+        let world = World::new(3, rng.below(u64::MAX), &rules(&[&rule]));
+        let ids = [reserve(&world, 5).await.unwrap(), reserve(&world, 5).await.unwrap()];
+        pause(1_000).await;
+        assert!(!world.send(rng.index(6), &Call::check("a", 4)).await.is_allowed());
+        pause(1_000).await;
+        let (costs, gap_ms) = ([0; 2].map(|_| 2 + rng.below(5)), rng.pick(&[0, 1_000]));
+
+        for (id, cost) in ids.iter().zip(costs) {
+            let process = &world.processes[rng.index(6)];
+            assert_eq!(process.settle(id, Settlement::new(Some(cost), &[]), None).await, Ok(true));
+            pause(gap_ms).await;
+        }
+
+        pause(1_000).await;
+        for process in &world.processes {
+            let is_locked = Call::check("a", 0).used(process).await[0].2;
+            expect(is_locked == (costs[0] + costs[1] + 4 > 10), (&rule, costs, gap_ms))?;
+        }
+        Ok(())
+    });
 }
 
 #[test]

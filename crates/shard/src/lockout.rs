@@ -8,7 +8,7 @@
 //! per token of that charge is therefore *excused*: it starts no lockout, and is counted in a
 //! second such log.
 
-use std::ops::Range;
+use std::ops::{Range, RangeBounds};
 
 use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::{Key, Nanos, Stamp};
@@ -95,7 +95,7 @@ impl Shard {
             // Older replicas store one token, and must reach the same state.
             let shortfall = if self.replication.has_feature_level_10() { refusal.shortfall } else { 1 };
             self.lock_out(key, spec, shortfall, at);
-            self.export_lockout(key, spec, at);
+            self.export_lockout(key, spec, shortfall, at);
         }
     }
 
@@ -125,8 +125,8 @@ impl Shard {
         );
     }
 
-    /// Corrects the shortfall of a lockout that began while a charge of `before` tokens `counted`, which are now `after`. If none is
-    /// left, the lockout ends here and at the peers.
+    /// Corrects, here and at the peers, the shortfall of a lockout that began while a charge of `before` tokens `counted`, which are
+    /// now `after`.
     pub(crate) fn correct_lockouts(
         &mut self,
         counter: Key,
@@ -135,25 +135,39 @@ impl Shard {
         at: Stamp,
     ) {
         for key in lockable_keys(counter) {
-            let Some(lockout) = self.table.get(lockout_key(key)) else { continue };
-            let (id, mut state) = (lockout.limit, lockout.state.into_owned());
-            let State::Log(log) = &state else { continue };
-            let Some(&(began, shortfall)) = log.entries().back().filter(|(began, _)| counted.contains(began))
-            else {
-                continue;
-            };
-            let limit = &self.limits.get(id).spec.limit;
-            if after >= before {
-                limit.record_past(&mut state, at, after - before, began, 0);
-            } else if before - after < shortfall {
-                limit.refund(&mut state, at, before - after, began);
-            } else {
-                self.export_unlock(key, at);
-                self.unlock(key);
-                continue;
+            if before != after && self.correct_lockout(key, (before, after), counted, at) {
+                self.export_lockout_correction(key, (before, after), at);
             }
-            self.table.put(lockout_key(key), id, state);
         }
+    }
+
+    /// Returns whether the lockout goes on with another shortfall. If none is left, it ends here and at the peers.
+    pub(crate) fn correct_lockout(
+        &mut self,
+        key: Key,
+        (before, after): (u64, u64),
+        counted: &impl RangeBounds<Stamp>,
+        at: Stamp,
+    ) -> bool {
+        let Some(lockout) = self.table.get(lockout_key(key)) else { return false };
+        let (id, mut state) = (lockout.limit, lockout.state.into_owned());
+        let State::Log(log) = &state else { return false };
+        let Some(&(began, shortfall)) = log.entries().back().filter(|(began, _)| counted.contains(began))
+        else {
+            return false;
+        };
+        let limit = &self.limits.get(id).spec.limit;
+        if after >= before {
+            limit.record_past(&mut state, at, after - before, began, 0);
+        } else if before - after < shortfall {
+            limit.refund(&mut state, at, before - after, began);
+        } else {
+            self.export_unlock(key, at);
+            self.unlock(key);
+            return false;
+        }
+        self.table.put(lockout_key(key), id, state);
+        true
     }
 
     pub(crate) fn unlock(&mut self, key: Key) {

@@ -56,9 +56,15 @@ pub(super) enum Change {
         units: u64,
         charged_at: Stamp,
     },
-    /// A lockout of the limit's `block_for` starts, or a reset ends it.
+    /// A lockout of the limit's `block_for` starts or ends.
     Lockout {
-        is_locked: bool,
+        /// The tokens that the refused request lacked. 0 ends the lockout.
+        shortfall: u64,
+    },
+    /// A charge that preceded the lockout has changed from `before` tokens to `after`.
+    LockoutCorrection {
+        before: u64,
+        after: u64,
     },
     Claim {
         claim: Claim,
@@ -144,13 +150,14 @@ codec!(enum Change {
     0 => Charge { charge },
     1 => Credit { units, reserved_at },
     2 => Rollback { units, charged_at },
-    3 => Lockout { is_locked },
+    3 => Lockout { shortfall },
     4 => Claim { claim, claim_increase, replaces_earlier_claim },
     5 => Reply { reply, effects },
     6 => Revoke { id, charged_at },
     7 => Reset { total, id, received_count },
     8 => ResetCorrection { id, units, until },
     9 => ResetTotal { total },
+    10 => LockoutCorrection { before, after },
 });
 codec!(Charge { units, had_to_fit, unclaimed_units, since, refilled_after });
 codec!(Effect { key, spec, units, had_to_fit, uncredited_units, fraction });
@@ -181,6 +188,7 @@ impl Change {
             | Self::ResetCorrection { .. }
             | Self::ResetTotal { .. }
             | Self::Lockout { .. }
+            | Self::LockoutCorrection { .. }
             | Self::Claim { .. }
             | Self::Reply { .. }
             | Self::Revoke { .. } => 0,
@@ -231,8 +239,10 @@ impl Event {
             Change::Charge { charge: Charge { units, .. } }
             | Change::Credit { units, .. }
             | Change::Rollback { units, .. } => units == 0 || limit.charge_expiry(units, self.at) <= now,
-            // The end of a lockout has the lockout's own limit, whose period is its length.
-            Change::Lockout { .. } => now.since(self.at) >= limit.block_for().unwrap_or(limit.period()),
+            // The end or correction of a lockout has the lockout's own limit, whose period is its length.
+            Change::Lockout { .. } | Change::LockoutCorrection { .. } => {
+                now.since(self.at) >= limit.block_for().unwrap_or(limit.period())
+            }
             Change::Reset { total, .. } | Change::ResetTotal { total } => total.until <= now,
             Change::ResetCorrection { until, .. } => until <= now,
             Change::Claim { claim, replaces_earlier_claim, .. } => {

@@ -9,13 +9,13 @@
 use std::sync::Arc;
 
 use leasehold_limit::Operation;
-use leasehold_model::{Key, RequestId, Stamp};
+use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
 use super::credit::PendingCredit;
 use super::event::{Change, Charge, Effect, Event};
-use super::import::is_eventual_bucket;
 use super::{is_pending, units_that_must_fit};
 use crate::evaluate::Evaluation;
+use crate::lockout::lockout_key;
 use crate::{Acquire, Demand, LimitSpec, RefundItem, Shard};
 
 /// A charge is merged with one of this many staged before it. That is enough for hot keys, which gain most.
@@ -164,8 +164,22 @@ impl Shard {
         }
     }
 
-    pub(crate) fn export_lockout(&mut self, key: Key, spec: &LimitSpec, at: Stamp) {
-        self.export(key, &Arc::new(spec.clone()), at, Change::Lockout { is_locked: true });
+    pub(crate) fn export_lockout(&mut self, key: Key, spec: &LimitSpec, shortfall: u64, at: Stamp) {
+        self.export(key, &Arc::new(spec.clone()), at, Change::Lockout { shortfall });
+    }
+
+    pub(crate) fn export_lockout_correction(&mut self, key: Key, (before, after): (u64, u64), at: Stamp) {
+        self.export_if_locked(key, at, Change::LockoutCorrection { before, after });
+    }
+
+    pub(crate) fn export_unlock(&mut self, key: Key, at: Stamp) {
+        self.export_if_locked(key, at, Change::Lockout { shortfall: 0 });
+    }
+
+    fn export_if_locked(&mut self, key: Key, at: Stamp, change: Change) {
+        if let Some(spec) = self.spec_if_replicated(lockout_key(key)) {
+            self.export(key, &spec, at, change);
+        }
     }
 
     fn export_stored(&mut self, key: Key, at: Stamp, change: Change) {
@@ -196,7 +210,8 @@ impl Shard {
         }
         // Under a bucket that is not strict, the peers also learn when this copy will be full again.
         if let Change::Charge { charge } = &mut change
-            && is_eventual_bucket(&spec.limit)
+            && !spec.limit.is_strict()
+            && spec.limit.refill_in(Nanos::ZERO).is_some()
             && let Some(counter) = self.table.get(key)
         {
             charge.refilled_after =

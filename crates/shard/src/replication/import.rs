@@ -147,14 +147,17 @@ impl Shard {
                     limit.roll_back(state, at, units, charged_at, out);
                 })
             }
-            Change::Lockout { is_locked: true } => {
+            Change::Lockout { shortfall: 0 } => self.unlock(key),
+            &Change::Lockout { shortfall } => {
                 // Of concurrent lockouts, every region keeps the last.
                 let started = event.at.min(at);
                 if self.locked_for(key, Nanos::MAX, started) < spec.limit.block_for() {
-                    self.lock_out(key, spec, 1, started);
+                    self.lock_out(key, spec, shortfall, started);
                 }
             }
-            Change::Lockout { is_locked: false } => self.unlock(key),
+            &Change::LockoutCorrection { before, after } => {
+                self.correct_lockout(key, (before, after), &(..=event.at), at);
+            }
             Change::Claim { .. } => {}
             // A peer's reply is cached for retries that come here. `effects` are its charges and refunds.
             Change::Reply { reply, effects } if at.since(event.at) < self.bounds.retry_window => {
@@ -223,8 +226,22 @@ impl Replication {
 }
 
 /// Whether several regions admit from this bucket without leaving room for each other.
-pub(super) fn is_eventual_bucket(limit: &Limit) -> bool {
+fn is_eventual_bucket(limit: &Limit) -> bool {
     limit.is_multi_writer() && !limit.is_strict() && limit.refill_in(Nanos::ZERO).is_some()
+}
+
+/// Empties the copy of a single owner's bucket if a charge has emptied the bucket, and its `delay` refills much of another. A flood
+/// has taken that refill too, and a copy that showed it would let every late check fail open.
+fn mirror_empty_bucket(limit: &Limit, state: &mut State, charge: Charge, delay: Nanos, at: Stamp) {
+    let (full_at, fill_time) = (at.after(charge.refilled_after), limit.refill_time(limit.cap()));
+    if (Nanos(limit.refill_time(charge.units).0 / 2)..DELAYED).contains(&delay)
+        && charge.refilled_after > limit.refill_time(limit.cap().saturating_sub(1))
+        && limit.fresh_at(state) < full_at
+        && charge.refilled_after <= fill_time
+    {
+        *state = limit.fresh();
+        limit.charge(state, full_at.before(fill_time), limit.cap());
+    }
 }
 
 /// Records a peer's charge, and returns how many of the units that had to fit did not.
@@ -264,5 +281,8 @@ pub(super) fn record_peer_charge(
         }
     }
     limit.record_past(state, at, units, counted_from, out.units());
+    if limit.has_owner_region() && out.units() == 0 {
+        mirror_empty_bucket(limit, state, charge, at.since(charged_at), at);
+    }
     charge.had_to_fit.min(units).saturating_sub(left.saturating_add(out.units()))
 }

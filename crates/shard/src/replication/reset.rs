@@ -14,7 +14,6 @@ use leasehold_model::{Key, Nanos, Stamp};
 use super::codec::codec;
 use super::credit::PendingCredit;
 use super::event::{Change, Event};
-use crate::lockout::lockout_key;
 use crate::{LimitSpec, Shard};
 
 /// The units that all resets of a counter have removed.
@@ -122,12 +121,6 @@ impl Shard {
         total.filter(|total| at < total.until).map_or(Stamp::ZERO, |total| total.at)
     }
 
-    pub(crate) fn export_unlock(&mut self, key: Key, at: Stamp) {
-        if let Some(spec) = self.spec_if_replicated(lockout_key(key)) {
-            self.export(key, &spec, at, Change::Lockout { is_locked: false });
-        }
-    }
-
     /// Merges a peer's reset with those known here, and sends this region's correction.
     pub(super) fn import_reset(&mut self, from: usize, event: &Event, at: Stamp) {
         let &Event { key, ref spec, change: Change::Reset { total, id, ref received_count }, .. } = event
@@ -210,8 +203,8 @@ impl Shard {
             unseen.usage = usage_after(unseen.usage, &event.change);
             unseen.net += event.change.net_units();
             unseen.has_reset |= matches!(event.change, Change::Reset { .. });
-            if let Change::Lockout { is_locked } = event.change {
-                unseen.has_lockout = is_locked;
+            if let Change::Lockout { shortfall } = event.change {
+                unseen.has_lockout = shortfall > 0;
             }
         }
         unseen

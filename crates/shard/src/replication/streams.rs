@@ -261,7 +261,10 @@ impl Streams {
                 // If a request in another region waits for this claim, leased tokens may be what it lacks.
                 Change::Claim { claim, .. } => (is_recallable && claim.is_waiting()).then(counter).flatten(),
                 // No tokens move. `Reply` copies a cached reply from the peer, and `Revoke` withdraws it after a rollback.
-                Change::Lockout { .. } | Change::Reply { .. } | Change::Revoke { .. } => None,
+                Change::Lockout { .. }
+                | Change::LockoutCorrection { .. }
+                | Change::Reply { .. }
+                | Change::Revoke { .. } => None,
             };
             if let Some(counter) = scarce {
                 recalls.recall(counter);

@@ -144,8 +144,13 @@ impl Shard {
     /// Records an event in its counter's guard.
     pub(super) fn record_in_guard(&mut self, origin: usize, event: &Event) {
         // `Reply` and `Revoke` only cache a reply and withdraw it.
-        let is_usage =
-            !matches!(event.change, Change::Lockout { .. } | Change::Reply { .. } | Change::Revoke { .. });
+        let is_usage = !matches!(
+            event.change,
+            Change::Lockout { .. }
+                | Change::LockoutCorrection { .. }
+                | Change::Reply { .. }
+                | Change::Revoke { .. }
+        );
         let is_guarded = event.spec.limit.is_strict() || self.replication.guards.contains_key(&event.key);
         if is_usage && is_guarded {
             self.with_guard(event.key, &event.spec, self.last(), |guard, context| {
