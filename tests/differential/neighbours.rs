@@ -37,7 +37,7 @@ fn a_burst_of_a_post_paid_caller_in_debt_takes_nothing_from_a_shared_limit() {
 
 #[test]
 fn a_steady_flood_takes_nothing_from_a_shared_limit() {
-    sweep(40, async |mut rng| {
+    sweep_with(40, &[1_421], async |mut rng| {
         let mut rule = |limits: &[&str]| {
             format!("limit: {}, algorithm: {}{}", rng.pick(limits), rng.pick(&ALGORITHMS), rng.pick(&OPTIONS))
         };

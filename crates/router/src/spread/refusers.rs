@@ -11,6 +11,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use leasehold_lease::recall::PROVISIONAL;
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::{Limit, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquired, Demand, LimitSpec};
@@ -83,6 +84,7 @@ impl RecentRefusals {
         };
         let has_lockout = limits().any(|limit| limit.block_for().is_some());
         let smallest = has_lockout.then(|| limits().map(Limit::cap).min()).flatten();
+        let has_long_wait = parts.iter().any(may_wait_long);
         parts.sort_by_key(|part| {
             // A burst that a smaller limit refuses must not fill this one meanwhile, and start its lockout.
             let lockout_cap = part
@@ -95,10 +97,12 @@ impl RecentRefusals {
             let enforced = part.acquire.demands.iter().filter(|demand| !demand.shadow);
             let likeliest = enforced
                 .map(|demand| {
+                    let refuses = self.refuses(demand.key, now);
                     (
-                        self.refuses(demand.key, now),
+                        refuses,
                         self.lockout_seconds(part, demand, now),
                         Reverse(lockout_cap),
+                        refuses || !(has_long_wait && is_ample(part, demand)),
                         !is_large_post_paid_cost(part, demand),
                         unit_time(part, demand).min(Some(SLOW_UNIT_TIME)),
                         Reverse(
@@ -134,6 +138,7 @@ impl RecentRefusals {
                 goes_alone != Some(part.id())
                     && !part.has_shaper()
                     && !never_fits(part)
+                    && !may_wait_long(part)
                     && demands.clone().all(is_plain),
                 !demands.all(|demand| is_ample(part, demand)),
             );
@@ -177,6 +182,15 @@ fn never_fits(part: &Part) -> bool {
         !demand.shadow
             && matches!(demand.operation(&part.limits), Operation::Check | Operation::CheckWithin(_))
             && demand.spec(&part.limits).is_some_and(|spec| demand.ask.min > spec.limit.cap())
+    })
+}
+
+/// Whether a burst can wait there for other regions, far beyond [`ROLLBACK_TIME`]. Ample limits are charged after that.
+fn may_wait_long(part: &Part) -> bool {
+    part.acquire.demands.iter().any(|demand| {
+        demand.spec(&part.limits).is_some_and(|LimitSpec { limit, .. }| {
+            limit.is_strict() && limit.when_late() == WhenLate::Unspecified && is_scarce(limit, demand)
+        })
     })
 }
 
