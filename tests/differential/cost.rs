@@ -229,6 +229,40 @@ fn a_flood_is_refused_locally_and_leaves_a_quiet_sidecar_its_share() {
 }
 
 #[test]
+fn a_mild_overload_gets_the_rate_and_leaves_a_quiet_sidecar_its_share() {
+    sweep(12, async |mut rng| {
+        let (rate, percent) = (rng.pick(&[100, 300, 1_000]), rng.pick(&[125, 150, 190]));
+        let (burst, commit_ms, is_hurried) = (rate / rng.pick(&[1, 5]), rng.pick(&[1, 7]), rng.one_in(2));
+        let world =
+            World::new(1, rng.below(u64::MAX), &rules(&[&format!("limit: {rate}/s, burst: {burst}")]));
+        world.cluster.commit_ms.store(commit_ms, Relaxed);
+        world.send(0, &Call::check("a", burst)).await;
+        let call = if is_hurried { Call::check("a", 1).hurried() } else { Call::check("a", 1) };
+        let send = async |at_ms: u64, process: usize| {
+            pause(at_ms).await;
+            Some(world.send(process, &call).await).filter(|_| at_ms >= 2_000)
+        };
+
+        let busy = join_all((0..6 * rate * percent / 100).map(|_| send(rng.below(6_000), 2 + rng.index(3))));
+        let (busy, quiet) = tokio::join!(busy, join_all((0..60).map(|nth| send(nth * 100, 5))));
+
+        let admitted =
+            busy.iter().chain(&quiet).flatten().filter(|answer| answer.is_allowed()).count() as u64;
+        let quiet_refused = quiet.iter().flatten().filter(|answer| !answer.is_allowed()).count();
+        let by_owner = busy
+            .iter()
+            .flatten()
+            .flat_map(Answer::matched)
+            .filter(|rule| rule.source == Source::Owner)
+            .count() as u64;
+        expect(
+            admitted.abs_diff(4 * rate) <= rate / 2 && quiet_refused <= 15 && by_owner <= rate,
+            (rate, burst, percent, commit_ms, is_hurried, admitted, quiet_refused, by_owner),
+        )
+    });
+}
+
+#[test]
 fn equal_floods_get_similar_shares() {
     sweep(12, async |mut rng| {
         let (rate, commit_ms, is_hurried) = (rng.pick(&[60, 150]), rng.pick(&[1, 7]), rng.one_in(2));

@@ -17,6 +17,7 @@ mod generate;
 mod late;
 mod late_owners;
 mod legal;
+mod mixed_costs;
 mod mixed_modes;
 mod neighbours;
 mod outages;

@@ -14,7 +14,7 @@ fn bucket(rate: u64, burst: u64) -> String {
 
 #[test]
 fn a_caller_that_leaves_a_third_of_the_burst_is_never_refused() {
-    sweep_with(60, &[211, 354, 355, 402, 705, 714, 1_013, 1_548], async |mut rng| {
+    sweep_with(60, &[211, 354, 355, 357, 402, 593, 705, 714, 830, 1_013, 1_548], async |mut rng| {
         let (rate, burst, costs) = rng.pick(&[
             (50, 6, &[1][..]),
             (50, 12, &[1]),

@@ -30,9 +30,14 @@ const GATE_LAG_DIVISOR: u64 = 3;
 /// A counter that refills sooner than this gets no fair shares, because a commit can outlast its gates.
 const SHARED_FILL_MIN: Nanos = Nanos::from_millis(40);
 /// How long a counter stays overloaded after the last sign of it.
-const OVERLOAD: Nanos = Nanos::from_secs(1);
-/// A denial is a sign of overload when at most this fraction (1/n) of the capacity is unspent. One large request is not.
+pub(crate) const OVERLOAD: Nanos = Nanos::from_secs(1);
+/// A denial is a sign of overload when at most this fraction (1/n) of the capacity, and of a second's rate, is unspent.
+/// One large request is not.
 const OVERLOAD_DIVISOR: u64 = 8;
+/// A longer retry time is worth a recall that makes it exact.
+const LONG_RETRY: Nanos = Nanos::from_secs(1);
+/// How long denials wait for such a recall, and the shortest time between two.
+const RETRY_RECALL: (Nanos, Nanos) = (Nanos::from_millis(30), Nanos::from_millis(250));
 /// The shortest time between two notices of one kind for one counter.
 const NOTICE_INTERVAL: Nanos = Nanos::from_millis(5);
 /// Counters, and request ids, that are tracked. At the bound a counter is reviewed without history, and no denial is deferred.
@@ -101,6 +106,7 @@ struct History {
     updated_at: Option<Stamp>,
     overloaded_at: Option<Stamp>,
     recalled_at: Option<Stamp>,
+    recalled_for_retry_at: Option<Stamp>,
     credited_at: Option<Stamp>,
     /// The oldest outstanding lease, and when it was first recalled.
     oldest: Option<(LeaseId, Stamp)>,
@@ -153,6 +159,29 @@ impl Recalls {
         }
     }
 
+    /// Makes a reviewed denial briefly provisional if its retry time is long and counts leased tokens as used. Call it only for a
+    /// request that waits for recalls.
+    pub fn recall_for_retry_time(&mut self, counter: Counter<'_>, decision: &mut Decision) {
+        let (Counter { key, limit, ledger, at, .. }, (wait, interval)) = (counter, RETRY_RECALL);
+        let mut history = self.history(key);
+        if !has_long_retry(decision)
+            || matches!(limit.algorithm(), Algorithm::FixedWindow(_))
+            || ledger.outstanding(key, at).units() == 0
+            || within(history.overloaded_at, OVERLOAD, at)
+            || self.spans_regions
+        {
+            return;
+        }
+        if !within(history.recalled_for_retry_at, interval, at) {
+            history.recalled_for_retry_at = Some(at);
+            self.store(key, history, at);
+        }
+        // At the bound on tracked counters nothing is stored, and the wait would not end.
+        if within(self.history(key).recalled_for_retry_at, wait, at) && self.recall(counter) {
+            decision.retry_after = Some(PROVISIONAL);
+        }
+    }
+
     /// Whether to return a provisional denial without recording it under its request id. True once for each id, so that
     /// the next attempt gets the answer that all retries get.
     pub fn defer(&mut self, id: RequestId, at: Stamp) -> bool {
@@ -186,7 +215,7 @@ impl Recalls {
         // What a holder has not spent by the end of a window is lost, and one recall per window is cheap.
         let always_recalls = matches!(limit.algorithm(), Algorithm::FixedWindow(_)) && !self.spans_regions;
         if unspent_max < need {
-            if unspent_max <= limit.cap() / OVERLOAD_DIVISOR {
+            if unspent_max <= limit.cap().min(per_second(limit)) / OVERLOAD_DIVISOR {
                 self.mark_overloaded(counter);
             }
             Cause::UsedUp
@@ -278,7 +307,7 @@ impl RefillSpeed {
         if limit.fill_time() < SHARED_FILL_MIN {
             return Self::Slow;
         }
-        match u128::from(limit.n()) * u128::from(Nanos::from_secs(1).0) / u128::from(limit.period().0) {
+        match per_second(limit) {
             ..50 => Self::Slow,
             50..200 => Self::Medium,
             200.. => Self::Fast,
@@ -290,6 +319,17 @@ impl RefillSpeed {
 #[must_use]
 pub fn backoff(waited: Nanos) -> Nanos {
     Nanos(waited.0 / 2).clamp(Nanos::from_millis(1), Nanos::from_millis(32))
+}
+
+/// Whether a denial's retry time may be worth a [recall](Recalls::recall_for_retry_time).
+#[must_use]
+pub fn has_long_retry(decision: &Decision) -> bool {
+    matches!(decision.retry_after, Some(RetryAfter::In(wait)) if wait >= LONG_RETRY)
+}
+
+fn per_second(limit: &Limit) -> u64 {
+    let rate = u128::from(limit.n()) * u128::from(Nanos::from_secs(1).0) / u128::from(limit.period().0);
+    u64::try_from(rate).unwrap_or(u64::MAX)
 }
 
 fn within(then: Option<Stamp>, span: Nanos, at: Stamp) -> bool {

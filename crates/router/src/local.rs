@@ -5,6 +5,7 @@
 use std::slice;
 
 use leasehold_control::FeatureLevels;
+use leasehold_lease::recall::has_long_retry;
 use leasehold_limit::Operation;
 use leasehold_model::RequestId;
 use leasehold_shard::{Acquire, Command, Demand, LimitSpec, Reply};
@@ -32,6 +33,10 @@ impl<H: Host> Router<H> {
         let reply = self.host().answer_locally(shards.of(demand.key), limits, &command)?;
         let must_wait =
             matches!(&command, Command::Acquire(acquire) if reply.is_provisional(limits, acquire));
-        (!must_wait).then_some(reply)
+        // Whether leases are recalled for an exact retry time depends on the timeout, which only a proposal has.
+        let may_recall = cost > 1
+            && limit.is_leasable()
+            && matches!(&reply, Reply::Acquired(denied) if !denied.admitted && denied.decisions.iter().any(has_long_retry));
+        (!must_wait && !may_recall).then_some(reply)
     }
 }

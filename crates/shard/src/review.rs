@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_lease::recall::{Counter, PROVISIONAL, Recalls};
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::{CommitMode, Decision, Operation, RetryAfter, TokenRequest};
 use leasehold_model::{Key, RequestId, Stamp};
 
@@ -170,6 +171,7 @@ impl Shard {
         if acquired.at < at {
             return;
         }
+        let has_one_denial = acquired.decisions.iter().filter(|decision| !decision.allowed).count() == 1;
         let decided = acquire.demands.iter().zip(&mut acquired.decisions).enumerate();
         for (index, (demand, decision)) in decided.filter(|(_, (_, decision))| !decision.allowed) {
             let meets_leases =
@@ -186,6 +188,9 @@ impl Shard {
                 let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
                 let mut reviewed = *decision;
                 recalls.review_denial(counter, need, &mut reviewed);
+                if need > 1 && has_one_denial && !demand.shadow && has_time_for_recall(limits, acquire) {
+                    recalls.recall_for_retry_time(counter, &mut reviewed);
+                }
                 // Holders cache an empty counter's denial for cheaper requests too, which its leased tokens may cover.
                 if counter.left == 0
                     && (1..need).contains(&self.ledger.outstanding(demand.key, counter.at).units())
@@ -280,6 +285,17 @@ impl Reply {
     pub fn is_deferred(&self) -> bool {
         matches!(self, Self::Acquired(acquired) if !acquired.admitted && acquired.at == DEFERRED)
     }
+}
+
+/// Whether it has a long timeout, and can be submitted again after a recall.
+fn has_time_for_recall(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+    acquire.demands.iter().filter_map(|demand| demand.spec(limits)).all(|LimitSpec { limit, .. }| {
+        let operation = limit.operation();
+        limit.when_late() == WhenLate::Unspecified
+            && !limit.is_strict()
+            && !operation.is_unconditional()
+            && !matches!(operation, Operation::BindRefused | Operation::Refuse(_))
+    })
 }
 
 /// Whether a command changes its counters whatever is leased of them.

@@ -30,11 +30,14 @@ pub(super) fn lease_admission(
     (admission(limit, cost, left.saturating_add(estimate.beside), estimate.reset_after), Source::Lease)
 }
 
-/// A cached denial, for a request of `cost` units. Where [`wait_after_first_token`] is unknown its retry time is a lower bound.
+/// A cached denial, for a request of `cost` units. Where [`wait_after_first_token`] is unknown its retry time assumes that
+/// the usage was steady.
 pub(super) fn cached_denial(limit: &Limit, cost: u64, denial: Denial) -> Decision {
     let Denial { retry_after: next_unit_after, reset_after } = denial;
-    let retry_after =
-        Nanos(next_unit_after.0.saturating_add(wait_after_first_token(limit, cost).unwrap_or_default().0));
+    let if_steady =
+        || limit.refill_time(cost - 1).min(Nanos(reset_after.0.saturating_sub(next_unit_after.0)));
+    let for_the_rest = wait_after_first_token(limit, cost).unwrap_or_else(if_steady);
+    let retry_after = Nanos(next_unit_after.0.saturating_add(for_the_rest.0));
     Decision {
         allowed: false,
         granted: 0,
@@ -98,5 +101,22 @@ fn next_token_wait_max(limit: &Limit, reset_after: Nanos) -> Nanos {
         }
         Algorithm::SlidingLog => reset_after.min(limit.period()),
         Algorithm::FixedWindow(_) | Algorithm::SlidingCounter => reset_after,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_cost_under_a_sliding_limit_waits_for_all_its_tokens_or_the_reset() {
+        for algorithm in [Algorithm::SlidingLog, Algorithm::SlidingCounter] {
+            let limit = Limit::new(algorithm, 1_000, Nanos::from_secs(1)).expect("valid");
+            let denial = Denial { retry_after: Nanos::from_millis(10), reset_after: Nanos::from_millis(600) };
+            for (cost, wait_ms) in [(0, 10), (1, 10), (401, 410), (900, 600)] {
+                let expected = RetryAfter::In(Nanos::from_millis(wait_ms));
+                assert_eq!(cached_denial(&limit, cost, denial).retry_after, Some(expected));
+            }
+        }
     }
 }

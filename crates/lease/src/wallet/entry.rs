@@ -13,10 +13,10 @@ use super::demand::{self, Demand, TIME_CONSTANT};
 use super::in_flight::InFlight;
 use super::leases::Leases;
 use super::serve::after;
-use super::sizing::{HELD_LEASES_MAX, Lag, SCARCITY_DURATION, Settings};
+use super::sizing::{HELD_LEASES_MAX, Lag, SCARCITY_DURATION, Settings, Supply};
 use super::waiters::{Requester, Waiter, Waiters};
 use crate::cells::CellHandle;
-use crate::recall::PROVISIONAL;
+use crate::recall::{OVERLOAD, PROVISIONAL};
 use crate::{EdgeId, FallbackSlotRequest, LeaseId, LeaseReply, LeaseRequest, MilliRate};
 
 /// How long an empty entry is kept, so that its demand estimate survives between requests. That estimate
@@ -94,6 +94,8 @@ pub(super) struct Entry<L> {
     pub(super) is_limit_outdated: bool,
     /// Until when tokens count as scarce, even if the limit does not refill slowly.
     pub(super) scarce_until: BootTime,
+    /// Until when the counter counts as overloaded.
+    overloaded_until: BootTime,
     /// Until when the demand estimate includes requests that other limits have refused, which spend nothing.
     pub(super) demand_inflated_until: BootTime,
     /// No new lease until then, so that recalled tokens go to the request that waits for them.
@@ -139,6 +141,7 @@ impl<L> Entry<L> {
             lag: Lag::HARMLESS,
             is_limit_outdated: false,
             scarce_until: BootTime(0),
+            overloaded_until: BootTime(0),
             demand_inflated_until: BootTime(0),
             no_lease_until: BootTime(0),
             gate_ends_at: None,
@@ -180,6 +183,10 @@ impl<L> Entry<L> {
 
     pub(super) fn expect_scarcity(&mut self, now: BootTime) {
         self.scarce_until = after(now, SCARCITY_DURATION);
+    }
+
+    pub(super) fn note_overload(&mut self, now: BootTime) {
+        self.overloaded_until = after(now, OVERLOAD);
     }
 
     pub(super) fn note_refusal_by_other_limit(&mut self, now: BootTime) {
@@ -341,8 +348,16 @@ impl<L> Entry<L> {
             return 0;
         }
         let target = shared.settings.target(rate, self.round_trip(shared), !self.children.is_empty());
-        let scarce = self.refills_slowly || now < self.scarce_until;
-        target.min(self.lag.held_max(rate, self.owner_state.remaining, self.round_trip(shared), scarce))
+        let is_unknown =
+            self.round_trip.is_none() && self.owner_state.remaining == 0 && !self.waiters.is_empty();
+        let supply = if self.refills_slowly || now < self.scarce_until {
+            Supply::Scarce
+        } else if is_unknown || now < self.overloaded_until {
+            Supply::UpToOwner
+        } else {
+            Supply::Enough
+        };
+        target.min(self.lag.held_max(rate, self.owner_state.remaining, self.round_trip(shared), supply))
     }
 
     /// Tokens needed to reach the target, not counting those that expire before a response could arrive. The first

@@ -10,6 +10,7 @@ use leasehold_model::{BootTime, Key, Nanos};
 use super::answer::{Answer, Event, TokenSource};
 use super::entry::{Entry, OwnerState, Shared};
 use super::in_flight::InFlight;
+use super::sizing::observed_gate;
 use super::waiters::{Requester, Waiter};
 use crate::recall::PROVISIONAL;
 use crate::{LIFETIME_MAX, LeaseReply, edge_lifetime};
@@ -104,6 +105,9 @@ impl<L> Entry<L> {
             self.expect_scarcity(now);
             return;
         }
+        if leased.gate.is_some() || leased.sync < in_flight.ask.need {
+            self.note_overload(now);
+        }
         if leased.gate.is_some() {
             // The owner divides the rate itself now.
             self.scarce_until = BootTime(0);
@@ -122,8 +126,9 @@ impl<L> Entry<L> {
             Some(RetryAfter::In(_) | RetryAfter::Never) | None => None,
         };
         self.retry_at = empty_for.map_or(BootTime(0), |wait| after(decided_at, wait));
-        let wait =
-            leased.gate.or(empty_for).filter(|_| refused).map(|wait| wait.min(denied_max(shared, now)));
+        let gate =
+            leased.gate.map(|gate| if got > 0 { observed_gate(gate, in_flight.ask.rate) } else { gate });
+        let wait = gate.or(empty_for).filter(|_| refused).map(|wait| wait.min(denied_max(shared, now)));
         self.denied_until = wait.map_or(BootTime(0), |wait| after(decided_at, wait));
         self.gate_ends_at = leased.gate.and(wait).map(|wait| after(decided_at, wait));
         if self.gate_ends_at.is_some() && self.earliest_prefetch(shared) <= now {
@@ -279,6 +284,9 @@ impl<L> Entry<L> {
         // Only the response to a lease request brings a fair share of an overloaded limit.
         let needs_share =
             !self.refills_slowly && decision.remaining == 0 && decision.retry_after != Some(PROVISIONAL);
+        if (needs_share && !decision.allowed) || is_refused_again {
+            self.note_overload(now);
+        }
         // Topping up after every such request would use up `HELD_LEASES_MAX` on tiny leases.
         self.wants_prefetch =
             (decision.allowed || needs_share) && self.shortfall(shared, now) > self.leases.held(now);

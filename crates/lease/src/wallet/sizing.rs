@@ -51,6 +51,9 @@ impl Default for Settings {
 pub(super) const HELD_LEASES_MAX: usize = 8;
 /// While tokens are scarce, a holder keeps at most this fraction (1/n) of what the owner has left.
 const SCARCE_LEASE_DIVISOR: u64 = 8;
+/// The same near the owner of a counter that is not overloaded. A check that needed the last tokens would otherwise wait for a
+/// recall, which on a slow disk outlasts a proxy's timeout.
+const NEAR_LEASE_DIVISOR: u64 = 4;
 /// A lease covers the demand of at most this fraction (1/n) of its limit's lag tolerance.
 const LEASE_LAG_DIVISOR: u64 = 5;
 /// A lease below this fraction (1/n) of what the owner has left may cover longer.
@@ -63,6 +66,8 @@ const LOG_LEASE_ROUND_TRIPS: u64 = 12;
 const USEFUL_LEASE_MIN: u64 = 2;
 /// The longest round trip, with its commit, to an owner in the same region.
 const NEAR_ROUND_TRIP: Nanos = Nanos::from_millis(20);
+/// A holder that spends at most this many tokens during a gate waits for this fraction (1/n) of it.
+const QUIET_GATE: (u64, u64) = (2, 3);
 /// How long tokens count as scarce after a sign of it.
 pub(super) const SCARCITY_DURATION: Nanos = Nanos::from_millis(250);
 /// The longest period whose demand is leased ahead.
@@ -119,6 +124,15 @@ impl Settings {
     }
 }
 
+/// What a holder has lately seen of its counter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Supply {
+    Enough,
+    Scarce,
+    /// It is overloaded or unknown, and the owner sizes the lease.
+    UpToOwner,
+}
+
 /// What usage that is reported late costs the callers of a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Lag {
@@ -136,18 +150,21 @@ impl Lag {
     }
 
     /// The most tokens to hold, so that all holders of a counter that is not overloaded hold a small part of its capacity.
-    pub(super) fn held_max(self, rate: MilliRate, remaining: u64, round_trip: Nanos, is_scarce: bool) -> u64 {
+    pub(super) fn held_max(self, rate: MilliRate, remaining: u64, round_trip: Nanos, supply: Supply) -> u64 {
         let short_or_small = |covered_min: u64, small_divisor: u64| {
             let covered = Nanos((self.tolerance.0 / LEASE_LAG_DIVISOR).max(covered_min));
             demand::tokens_during(rate, covered).max(remaining / small_divisor)
         };
-        let most = if is_scarce {
+        let mut most = if supply == Supply::Scarce {
             remaining / SCARCE_LEASE_DIVISOR
         } else {
             // A miss at a distant owner is late, so there a lease has to outlast the request for the next one.
             let for_distance = round_trip.0.saturating_sub(NEAR_ROUND_TRIP.0).saturating_mul(4);
             short_or_small(for_distance, SMALL_LEASE_DIVISOR).max(USEFUL_LEASE_MIN)
         };
+        if supply == Supply::Enough && round_trip <= NEAR_ROUND_TRIP && self != Self::HARMLESS {
+            most = most.min(remaining / NEAR_LEASE_DIVISOR);
+        }
         if !self.is_log {
             return most;
         }
@@ -162,6 +179,13 @@ pub(super) fn resend_at(sent: BootTime, tries: u32, round_trip: Nanos) -> BootTi
     let first = round_trip.0.saturating_mul(4).max(RESEND_MIN.0);
     let wait = first.saturating_mul(1 << tries.min(16)).min(RESEND_MAX.0.max(first));
     BootTime(sent.0.saturating_add(wait))
+}
+
+/// How long a holder that got tokens observes its gate. A gate allows for two tokens of a small share, but the owner may grant only one
+/// at a time. A holder that wants no more than that returns sooner, or half of its requests would be refused.
+pub(super) fn observed_gate(gate: Nanos, rate: MilliRate) -> Nanos {
+    let (tokens_max, divisor) = QUIET_GATE;
+    if demand::tokens_during(rate, gate) <= tokens_max { Nanos(gate.0 / divisor) } else { gate }
 }
 
 /// How long a recalled holder takes no new lease: until the request that waits has polled and been decided.
