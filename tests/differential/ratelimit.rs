@@ -160,3 +160,26 @@ fn every_hit_of_a_late_call_on_one_counter_is_counted() {
         expect(is_allowed && remaining == [60_000 - costs[0] - costs[1] - 1], (place, costs, remaining))
     });
 }
+
+#[test]
+fn a_hit_beside_a_zero_or_negative_one_gets_the_leased_tokens() {
+    sweep(40, async |mut rng| {
+        let (world, place) = (World::new(1, rng.below(u64::MAX), &file(1_000_000, "hour")), rng.index(6));
+        for _ in 0..12 {
+            assert!(world.send(place, &Call::check("a", 50_000)).await.is_allowed());
+            pause(5).await;
+        }
+        let (hits, first, second, left): (&[Hits], _, _, _) = rng.pick(&[
+            (&[OfDescriptor; 2], 0, 399_999, 1),
+            (&[OfDescriptor; 2], 399_999, 0, 1),
+            (&[OfDescriptor, Negative], 399_999, 7, 8),
+            (&[Negative, OfDescriptor], 7, 399_999, 8),
+        ]);
+        let call = Call { second: Some(("a", second)), hits, ..Call::check("a", first) };
+
+        let is_allowed = world.send(rng.pick(&[place, 0]), &call).await.is_allowed();
+
+        let remaining = world.remaining("a").await;
+        expect(is_allowed && remaining == [left], (place, call, is_allowed, remaining))
+    });
+}

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use leasehold_decide::{LeaseSettings, Proposal, ProposalReply, ProposeError};
 use leasehold_lease::recall::{PROVISIONAL, RefillSpeed};
 use leasehold_limit::check::Source;
-use leasehold_limit::{Decision, Operation};
+use leasehold_limit::{Decision, Operation, TokenRequest, late};
 use leasehold_model::Key;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
 use tokio::time::Instant;
@@ -93,7 +93,8 @@ impl<U: Upstream> LeaseAuthority<U> {
         let mut all =
             Acquired { admitted: true, at: NO_TIMESTAMP, decisions: vec![Decision::NOT_EVALUATED; total] };
         let (mut sources, mut failure) = (vec![Source::Owner; total], None);
-        let decided: Vec<_> = groups.values().map(|counts| self.decide_group(counts, deadline)).collect();
+        let decided: Vec<_> =
+            groups.iter().map(|(key, counts)| self.decide_group(key.is_some(), counts, deadline)).collect();
         for (counts, result) in join_all(decided).await.into_iter().flatten() {
             match result {
                 Ok(ProposalReply { reply: Reply::Acquired(acquired), sources: by }) => {
@@ -115,13 +116,43 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
-    /// Tries a group as one check, and then the counts before the first that does not fit, which may need leased tokens. The
+    /// A refund is no check, so it splits a leased counter's group into runs. A short timeout leaves no time for that.
+    async fn decide_group<'a>(
+        &self,
+        is_leased: bool,
+        counts: &'a [Count<'a>],
+        deadline: Instant,
+    ) -> Vec<Decided<'a>> {
+        let splits = is_leased && !late::is_short(deadline.saturating_duration_since(Instant::now()));
+        let runs: Vec<_> = counts
+            .chunk_by(|one, next| !splits || one.spec.limit.operation() == next.spec.limit.operation())
+            .collect();
+        let mut decided = Vec::new();
+        for run in runs {
+            decided.extend(self.decide_run(is_leased, run, deadline).await);
+        }
+        decided
+    }
+
+    /// Tries a run as one check, and then the counts before the first that does not fit, which may need leased tokens. The
     /// owner gets the rest in one command.
-    async fn decide_group<'a>(&self, counts: &'a [Count<'a>], deadline: Instant) -> Vec<Decided<'a>> {
+    async fn decide_run<'a>(
+        &self,
+        is_leased: bool,
+        counts: &'a [Count<'a>],
+        deadline: Instant,
+    ) -> Vec<Decided<'a>> {
         let as_check = |count: &Count<'_>| {
             // A check charges the shadow demands that fit, and the owner would count those again.
             let is_all_or_none = counts.len() == 1 || !count.demand.shadow;
-            self.limit_as_plain_check(&count.demand, count.spec, count.terms).filter(|_| is_all_or_none)
+            // Beside other counts, one of 0 can be part of the check.
+            let ask = if is_leased && count.demand.ask.is_peek() {
+                TokenRequest::exactly(1)
+            } else {
+                count.demand.ask
+            };
+            self.limit_as_plain_check(&Demand { ask, ..count.demand }, count.spec, count.terms)
+                .filter(|_| is_all_or_none)
         };
         let (mut tried, mut rest, mut decided, mut denial) = (counts, counts, Vec::new(), None);
         while let Some(limits) =
