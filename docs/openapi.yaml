@@ -123,7 +123,7 @@ paths:
       summary: Replace the estimate by the true cost, and release the slots
       description: >-
         A cost of 0 cancels. After several descriptors, use `costs`, which applies to each that matched the rule. Nothing is
-        credited by a shaper, after a reset, or once the rule has another algorithm or window. A bucket refills its oldest usage
+        credited by a shaper, after a reset, or once the key is charged under another algorithm or window. A bucket refills its oldest usage
         first. After a higher cost under `block_for`, the next refusal starts the lockout. `settled` can be false if a failure
         mode allowed the reservation. Settling in another region takes a round trip to the one that reserved, and gets 503 while
         that is unreachable.

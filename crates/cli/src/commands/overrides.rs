@@ -13,7 +13,7 @@ use crate::remote::{AdminServer, block_on};
 /// Subcommands of `leasehold overrides`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Give one customer another limit. Their usage is kept.
+    /// Give one customer another limit. Their usage is kept, and expires under that limit.
     Set {
         #[command(flatten)]
         target: Target,

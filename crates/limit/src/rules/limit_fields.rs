@@ -223,7 +223,11 @@ impl LimitFields {
         let Some(day) = self.billing_day else { return Some(limit) };
         let billed = u8::try_from(day).ok().and_then(|day| limit.with_billing_day(day));
         if billed.is_none() {
-            let fix = "write a day from 1 to 31, with algorithm: fixed_window and a limit such as 1000/month";
+            let fix = if from.get("billing_day").is_some() {
+                "write a day from 1 to 31, with algorithm: fixed_window and a limit such as 1000/month"
+            } else {
+                "the rule has a billing_day, so write a monthly limit such as 1000/month"
+            };
             report.add(
                 from.position("billing_day"),
                 &from.path("billing_day"),
