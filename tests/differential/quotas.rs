@@ -400,8 +400,18 @@ fn settlements_in_several_regions_end_a_lockout_only_if_together_they_return_eno
         let (algorithm, mode) = (rng.pick(&ALGORITHMS), rng.pick(&["allow", "deny"]));
         let rule = format!("limit: 10/day, algorithm: {algorithm}, block_for: 1h, on_unavailable: {mode}");
         let world = World::new(3, rng.below(u64::MAX), &rules(&[&rule]));
-        let ids = [reserve(&world, 5).await.unwrap(), reserve(&world, 5).await.unwrap()];
-        pause(1_000).await;
+        let mut ids = Vec::new();
+        for _ in 0..2 {
+            ids.push(
+                Call::check("a", 5)
+                    .reserve(&world.processes[rng.index(6)])
+                    .await
+                    .unwrap()
+                    .reservation
+                    .unwrap(),
+            );
+            pause(1_000).await;
+        }
         assert!(!world.send(rng.index(6), &Call::check("a", 4)).await.is_allowed());
         pause(1_000).await;
         let (costs, gap_ms) = ([0; 2].map(|_| 2 + rng.below(5)), rng.pick(&[0, 1_000]));

@@ -129,6 +129,16 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
                 *old = old.saturating_add(std::mem::take(units));
             }
             (
+                Change::LockoutCorrection { before: old_before, after: old_after },
+                Change::LockoutCorrection { before, after },
+            ) => {
+                (*before, *after) = (before.saturating_add(*old_before), after.saturating_add(*old_after));
+            }
+            // It concerned an earlier lockout.
+            (Change::LockoutCorrection { before, after }, Change::Lockout { .. }) => {
+                (*before, *after) = (0, 0)
+            }
+            (
                 Change::Claim { claim_increase: old, replaces_earlier_claim: first, .. },
                 Change::Claim { claim, claim_increase, replaces_earlier_claim },
             ) => {
@@ -141,6 +151,7 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
     if matches!(
         event.change,
         Change::Lockout { .. }
+            | Change::LockoutCorrection { .. }
             | Change::Reset { .. }
             | Change::ResetCorrection { .. }
             | Change::ResetTotal { .. }
@@ -150,4 +161,32 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
     }
     events.push(event);
     events.retain(|event| !event.has_expired(at));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use leasehold_limit::{Algorithm, Limit};
+    use leasehold_model::{Nanos, RulesVersion, Stamp, TenantId};
+
+    use super::*;
+    use crate::LimitSpec;
+
+    #[test]
+    fn a_backlog_sums_the_corrections_of_its_last_lockout() {
+        let limit = Limit::new(Algorithm::SlidingLog, 1, Nanos::from_secs(60)).expect("valid");
+        let spec =
+            Arc::new(LimitSpec { tenant: TenantId(0), version: RulesVersion(0), since: Stamp::ZERO, limit });
+        let correction = |before, after| Change::LockoutCorrection { before, after };
+        let (lockout, mut events) = (Change::Lockout { shortfall: 9 }, Vec::new());
+        for change in [correction(7, 1), lockout.clone(), correction(5, 2), correction(5, 6)] {
+            merge(
+                &mut events,
+                Event { key: Key::MIN, spec: Arc::clone(&spec), version: 1, at: Stamp(1), change },
+            );
+        }
+        let changes: Vec<_> = events.into_iter().map(|event| event.change).collect();
+        assert_eq!(changes, [lockout, correction(10, 8)]);
+    }
 }
