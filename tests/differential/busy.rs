@@ -6,14 +6,14 @@ use leasehold_decide::{Decider, Settlement, Usage};
 use crate::generate::Shape;
 use crate::spaced::describe;
 use crate::world::{Call, World, pause};
-use crate::{Rng, sweep};
+use crate::{Rng, sweep_with};
 
 /// The time that a notice or a returned lease takes within a region, with room to spare.
 const NOTICE_MS: u64 = 50;
 
 #[test]
 fn operations_on_a_busy_key_get_the_verdicts_of_a_standalone_node() {
-    sweep(100, async |mut rng| {
+    sweep_with(100, &[615], async |mut rng| {
         let (shape, regions) = (Shape::slow(&mut rng), rng.pick(&[1, 1, 3]));
         let mut story = vec![format!("{regions} regions"), shape.file(&mut rng)];
         let world = World::new(regions, rng.below(u64::MAX), &story[1]);

@@ -160,11 +160,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         }
         if is_denial(acquired) {
             // The caller's next request must ask this shard first, even while another part of this one is still waiting.
-            self.router.0.recent_refusals.lock().record(
-                &part.acquire.demands,
-                acquired,
-                self.router.host().now(),
-            );
+            self.router.0.recent_refusals.lock().record(part, acquired, self.router.host().now());
         } else {
             self.forget_lockouts(part);
         }

@@ -47,9 +47,9 @@ impl Default for RecentRefusals {
 }
 
 impl RecentRefusals {
-    /// Remembers which of the demands were refused.
-    pub(super) fn record(&mut self, demands: &[Demand], answer: &Acquired, now: Time) {
-        for (demand, decision) in demands.iter().zip(&answer.decisions) {
+    /// Remembers which of a part's demands were refused.
+    pub(super) fn record(&mut self, part: &Part, answer: &Acquired, now: Time) {
+        for (demand, decision) in part.acquire.demands.iter().zip(&answer.decisions) {
             let wait = match decision.retry_after {
                 // The counter still has tokens. In different orders, requests could each take the last token of one limit.
                 None | Some(PROVISIONAL) => continue,
@@ -57,7 +57,7 @@ impl RecentRefusals {
                 Some(RetryAfter::Never) => Nanos::ZERO,
             };
             self.0[table_index(demand.key)] =
-                (demand.key, now + Duration::from_nanos(wait.0) + REFUSAL_MARGIN);
+                (tag(part, demand), now + Duration::from_nanos(wait.0) + REFUSAL_MARGIN);
         }
     }
 
@@ -84,7 +84,11 @@ impl RecentRefusals {
         };
         let has_lockout = limits().any(|limit| limit.block_for().is_some());
         let smallest = has_lockout.then(|| limits().map(Limit::cap).min()).flatten();
-        let has_long_wait = parts.iter().any(may_wait_long);
+        // Beside a fast limit, ample ones keep their place: if they refuse, its rollback returns nothing.
+        let has_long_wait = parts.iter().any(may_wait_long)
+            && parts.iter().all(|part| {
+                may_wait_long(part) || part.acquire.demands.iter().all(|demand| is_ample(part, demand))
+            });
         parts.sort_by_key(|part| {
             // A burst that a smaller limit refuses must not fill this one meanwhile, and start its lockout.
             let lockout_cap = part
@@ -97,7 +101,7 @@ impl RecentRefusals {
             let enforced = part.acquire.demands.iter().filter(|demand| !demand.shadow);
             let likeliest = enforced
                 .map(|demand| {
-                    let refuses = self.refuses(demand.key, now);
+                    let refuses = self.refuses(part, demand, now);
                     (
                         refuses,
                         self.lockout_seconds(part, demand, now),
@@ -132,7 +136,7 @@ impl RecentRefusals {
             let is_plain = |demand: &Demand| {
                 demand.operation(&part.limits) == Operation::Check
                     && !demand.shadow
-                    && !self.refuses(demand.key, now)
+                    && !self.refuses(part, demand, now)
             };
             let (may_share_round, is_non_ample) = (
                 goes_alone != Some(part.id())
@@ -160,19 +164,19 @@ impl RecentRefusals {
 
     /// Whether an enforced counter of the part has refused lately.
     pub(super) fn expects_refusal(&self, part: &Part, now: Time) -> bool {
-        part.acquire.demands.iter().any(|demand| !demand.shadow && self.refuses(demand.key, now))
+        part.acquire.demands.iter().any(|demand| !demand.shadow && self.refuses(part, demand, now))
     }
 
-    fn refuses(&self, key: Key, now: Time) -> bool {
-        let (known, until) = self.0[table_index(key)];
-        known == key && now < until
+    fn refuses(&self, part: &Part, demand: &Demand, now: Time) -> bool {
+        let (known, until) = self.0[table_index(demand.key)];
+        now < until && known == tag(part, demand)
     }
 
     /// What is left of a known lockout. Unlike other refusals, it applies to any cost.
     fn lockout_seconds(&self, part: &Part, demand: &Demand, now: Time) -> u64 {
         let (known, until) = self.0[table_index(demand.key)];
         let locks_out = demand.spec(&part.limits).is_some_and(|spec| spec.limit.block_for().is_some());
-        if known == demand.key && locks_out { until.since(now + REFUSAL_MARGIN).as_secs() } else { 0 }
+        if locks_out && known == tag(part, demand) { until.since(now + REFUSAL_MARGIN).as_secs() } else { 0 }
     }
 }
 
@@ -187,7 +191,7 @@ fn never_fits(part: &Part) -> bool {
 
 /// Whether a burst can wait there for other regions, far beyond [`ROLLBACK_TIME`]. Ample limits are charged after that.
 fn may_wait_long(part: &Part) -> bool {
-    part.acquire.demands.iter().any(|demand| {
+    part.acquire.demands.iter().filter(|demand| !demand.shadow).any(|demand| {
         demand.spec(&part.limits).is_some_and(|LimitSpec { limit, .. }| {
             limit.is_strict() && limit.when_late() == WhenLate::Unspecified && is_scarce(limit, demand)
         })
@@ -212,6 +216,12 @@ fn is_ample(part: &Part, demand: &Demand) -> bool {
 /// The time in which a demand's limit earns one unit.
 fn unit_time(part: &Part, demand: &Demand) -> Option<Nanos> {
     Some(demand.spec(&part.limits)?.limit.refill_time(1))
+}
+
+/// Identifies a counter under its capacity, because a refusal says nothing about a limit that was raised since.
+fn tag(part: &Part, demand: &Demand) -> Key {
+    let cap = demand.spec(&part.limits).map_or(0, |spec| spec.limit.cap());
+    Key { high: demand.key.high ^ cap, ..demand.key }
 }
 
 fn table_index(key: Key) -> usize {
