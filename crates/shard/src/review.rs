@@ -171,7 +171,10 @@ impl Shard {
         if acquired.at < at {
             return;
         }
-        let has_one_denial = acquired.decisions.iter().filter(|decision| !decision.allowed).count() == 1;
+        // Only a leader's answer from memory is sure to be unrecorded, and only from level 10 does it know of short timeouts.
+        let may_correct_retry = uncommitted.is_some()
+            && self.replication.has_feature_level_10()
+            && acquired.decisions.iter().filter(|decision| !decision.allowed).count() == 1;
         let decided = acquire.demands.iter().zip(&mut acquired.decisions).enumerate();
         for (index, (demand, decision)) in decided.filter(|(_, (_, decision))| !decision.allowed) {
             let meets_leases =
@@ -188,7 +191,7 @@ impl Shard {
                 let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
                 let mut reviewed = *decision;
                 recalls.review_denial(counter, need, &mut reviewed);
-                if need > 1 && has_one_denial && !demand.shadow && has_time_for_recall(limits, acquire) {
+                if need > 1 && may_correct_retry && !demand.shadow && has_time_for_recall(limits, acquire) {
                     recalls.recall_for_retry_time(counter, &mut reviewed);
                 }
                 // Holders cache an empty counter's denial for cheaper requests too, which its leased tokens may cover.

@@ -18,6 +18,9 @@ use tokio::time::Instant;
 use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
 use crate::Upstream;
 
+/// A larger group is not split at its refunds, because each run can take a commit.
+const SPLIT_COUNTS_MAX: usize = 4;
+
 /// One demand of a request, with its limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Count<'a> {
@@ -123,7 +126,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         counts: &'a [Count<'a>],
         deadline: Instant,
     ) -> Vec<Decided<'a>> {
-        let splits = is_leased && !late::is_short(deadline.saturating_duration_since(Instant::now()));
+        let splits = is_leased
+            && counts.len() <= SPLIT_COUNTS_MAX
+            && !late::is_short(deadline.saturating_duration_since(Instant::now()));
         let runs: Vec<_> = counts
             .chunk_by(|one, next| !splits || one.spec.limit.operation() == next.spec.limit.operation())
             .collect();
