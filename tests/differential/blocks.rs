@@ -53,3 +53,37 @@ fn a_block_that_expires_has_a_retry_time() {
         assert_eq!(retry_seconds("a", 0).await, Some(1), "until a node has removed it");
     });
 }
+
+#[test]
+fn a_retry_time_allows_for_the_end_of_a_lower_override() {
+    for (rule, limit, cost, expected) in [
+        ("limit: 100/day", "1/day", 1, 61),
+        ("limit: 100/day, algorithm: sliding_log", "2/day", 2, 61),
+        ("limit: 24/day", "20/day", 20, 61 + 16 * 3_600),
+        ("limit: 60/hour, burst: 5", "1/day", 5, 61 + 5 * 60),
+        ("limit: 100/day", "200/day", 200, 86_400),
+        ("limit: 100/day", "1/10s", 1, 10),
+        ("limit: 100/day, block_for: 48h", "1/day", 1, 48 * 3_600),
+    ] {
+        simulate(async {
+            let (text, call) = (rules(&[rule]), Call::check("a", cost));
+            let world = World::new(1, 1, &text);
+            world.set_override_for("a", limit, Some(60));
+            assert!(world.send(0, &call).await.is_allowed());
+            for _owner_then_cache in 0..2 {
+                let retry = world.send(0, &call).await.retry_after();
+                assert!(
+                    matches!(retry, Some(RetryAfter::In(wait)) if wait.secs_ceil() == expected),
+                    "{rule}, {limit}: {retry:?}"
+                );
+            }
+            assert_eq!(world.send(0, &Call::check("a", 201)).await.retry_after(), Some(RetryAfter::Never));
+            if (61..1_000).contains(&expected) {
+                pause(60_000).await;
+                world.set_rules(&text);
+                pause((expected - 60) * 1_000).await;
+                assert!(world.send(0, &call).await.is_allowed(), "{rule}, {limit}");
+            }
+        });
+    }
+}

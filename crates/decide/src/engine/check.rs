@@ -7,9 +7,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_limit::Decision;
 use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
 use leasehold_limit::late::WhenLate;
-use leasehold_limit::{Decision, RetryAfter};
 use leasehold_model::{Key, Nanos};
 use tokio::time::{Instant, timeout_at};
 
@@ -299,7 +299,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return Err(overloaded("the usage may not have been recorded; retry with the same request_id"));
         }
         let mut answer = plan.into_answer();
-        self.show_ends_of_blocks(&mut answer);
+        self.show_ends_of_restrictions(&mut answer);
         let is_uncounted =
             || answer.matched().any(|one| one.outcome == Outcome::Unavailable && !one.rule.shadow);
         match status {
@@ -308,18 +308,16 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
     }
 
-    /// Gives a retry time to each refusal by a block that expires.
-    fn show_ends_of_blocks(&self, answer: &mut Answer) {
+    /// Corrects the retry time of each refusal by an override that expires.
+    fn show_ends_of_restrictions(&self, answer: &mut Answer) {
         for one in answer.descriptors.iter_mut().flat_map(|descriptor| &mut descriptor.matched) {
             if let Outcome::Decided(decision) = &mut one.outcome
-                && decision.retry_after == Some(RetryAfter::Never)
-                && let Some(end_ms) = one.rule.block_end_ms(&one.limit)
+                && !decision.allowed
+                && let Some(restriction) = one.rule.restriction(&one.limit)
             {
-                let left =
-                    Duration::from_millis(end_ms).saturating_sub(Duration::from_nanos(self.host.wall().0));
-                let wait = nanos(left.saturating_add(OVERRIDE_REMOVAL));
-                decision.retry_after = Some(RetryAfter::In(wait));
-                (decision.reset_after, decision.next_unit_after) = (wait, wait);
+                let end = Duration::from_millis(restriction.end_ms());
+                let left = end.saturating_sub(Duration::from_nanos(self.host.wall().0));
+                restriction.shorten_waits(decision, nanos(left.saturating_add(OVERRIDE_REMOVAL)));
             }
         }
     }

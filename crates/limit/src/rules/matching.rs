@@ -12,7 +12,7 @@ use leasehold_model::Key;
 use super::conditions::Exemption;
 use super::limit_fields::is_unlimited;
 use super::normalize::{NormalizedAttributes, values_named};
-use super::overrides::OverrideTable;
+use super::overrides::{OverrideTable, Restriction};
 use super::pattern::Comparison;
 use super::{Absent, Condition, Dimension, Escrow, Matched, Override, PER_MAX, Predicate, Rule};
 use crate::check::Attribute;
@@ -106,10 +106,10 @@ impl Rule {
         plain.chain(self.predicates().iter().map(|one| (one.attribute(), one.matcher.comparison())))
     }
 
-    /// The Unix time in milliseconds at which a block expires, if `limit` is that of a match under such an override.
+    /// The override that gave a match its `limit`, if it is a restriction.
     #[must_use]
-    pub fn block_end_ms(&self, limit: &Arc<Limit>) -> Option<u64> {
-        self.options.overrides.as_ref()?.block_end_ms(limit)
+    pub fn restriction(&self, limit: &Arc<Limit>) -> Option<&Restriction> {
+        self.options.overrides.as_ref()?.restriction(limit)
     }
 }
 

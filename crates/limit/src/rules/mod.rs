@@ -49,7 +49,7 @@ pub use self::limit_fields::is_unlimited;
 pub use self::matching::Mismatch;
 pub use self::options::{DomainOptions, RuleOptions};
 // The overrides that were set through the API.
-pub use self::overrides::{StoredOverride, StoredOverrides};
+pub use self::overrides::{Restriction, StoredOverride, StoredOverrides};
 pub use self::pattern::{Pattern, Predicate};
 // For envoyproxy/ratelimit files, where a descriptor can have `metadata`, and a limit can replace others by name.
 pub use self::ratelimit::{Metadata, RATELIMIT_DOMAIN_BYTES_MAX, RatelimitRule, drop_replaced};

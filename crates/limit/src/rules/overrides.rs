@@ -1,5 +1,6 @@
 //! Overrides: other limits for particular values of a rule's attributes.
 
+mod restriction;
 mod stored;
 mod table;
 
@@ -8,12 +9,13 @@ use std::sync::Arc;
 
 use leasehold_model::Key;
 
+pub use self::restriction::Restriction;
 pub use self::stored::{StoredOverride, StoredOverrides};
 use self::table::{ByNetwork, OverrideLimit};
 pub(super) use self::table::{ExactOverrides, OverrideTable};
 use super::error::{Report, did_you_mean, quoted};
 use super::fields::{Fields, collect_all_or_none, expect_list, expect_text};
-use super::limit_fields::{is_blocked, read_unlimited_or_blocked};
+use super::limit_fields::read_unlimited_or_blocked;
 use super::normalize::Normalizers;
 use super::rule::ParsedRule;
 use super::yaml::Node;
@@ -40,8 +42,7 @@ enum Setting {
     RateOrCapacity(Limit),
     /// Only `billing_day`, on which a monthly window starts, or `block_for`. Both also apply to a caller's limit.
     Timing(Limit),
-    /// `blocked`, until this Unix time in milliseconds.
-    BlockUntil(Limit, u64),
+    Restriction(Restriction),
 }
 
 /// An override from the API wins over those in the file.
@@ -113,14 +114,13 @@ pub(super) fn read(
             && let Ok(limit) = target.parsed.limit_fields.limit_with(&stored.limit, stored.burst)
         {
             let counted = normalizers.counted_as(&target.parsed.when.predicates, &target.parsed.per, &values);
-            let in_file =
+            let earlier =
                 collected.exact.by_key.get(&target.keys.key(counted.iter().map(|value| Some(&**value))));
             // An override from the API keeps the `billing_day` and `block_for` of one in the file.
-            let limit = in_file.into_iter().fold(limit, |limit, shared| limit.with_timing_of(&shared.limit));
-            let setting = match stored.expires_at_ms.filter(|_| is_blocked(&limit)) {
-                Some(end_ms) => Setting::BlockUntil(limit, end_ms),
-                None => Setting::RateOrCapacity(limit),
-            };
+            let limit = earlier.into_iter().fold(limit, |limit, shared| limit.with_timing_of(&shared.limit));
+            let next = earlier.map_or(&target.parsed.limit, |shared| &shared.limit);
+            let restriction = stored.expires_at_ms.and_then(|end_ms| Restriction::new(&limit, next, end_ms));
+            let setting = restriction.map_or(Setting::RateOrCapacity(limit), Setting::Restriction);
             target.add(&values, setting, Origin::Api, &mut collected, normalizers);
         }
     }
@@ -149,7 +149,7 @@ impl RuleWithOverrides {
                 let limit = match setting {
                     Setting::RateOrCapacity(limit) => exact.intern(limit),
                     Setting::Timing(limit) => Arc::new(limit.clone()),
-                    Setting::BlockUntil(limit, end_ms) => exact.block_until(limit, *end_ms),
+                    Setting::Restriction(restriction) => exact.restrict(restriction),
                 };
                 Arc::new(OverrideLimit { escrow: fallback.escrow(&limit), limit })
             },

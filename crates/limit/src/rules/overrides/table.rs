@@ -9,9 +9,9 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use leasehold_model::Key;
 
-use crate::rules::Escrow;
 use crate::rules::pattern::{supernet, value_as_network};
 use crate::rules::table::PrehashedMap;
+use crate::rules::{Escrow, Restriction};
 use crate::{Limit, RuleKeys};
 
 /// The limit and reserve that an override sets.
@@ -28,8 +28,8 @@ pub(in crate::rules) struct ExactOverrides {
     pub(super) by_key: PrehashedMap<Key, Arc<OverrideLimit>>,
     /// The limits of all overrides that set a rate, burst or queue.
     with_rate_or_capacity: BTreeSet<Arc<Limit>>,
-    /// The limits of blocks that expire, by their address, each with its Unix time in milliseconds.
-    block_ends: BTreeMap<usize, (Arc<Limit>, u64)>,
+    /// By the address of their limit.
+    restrictions: BTreeMap<usize, Restriction>,
 }
 
 /// The overrides of one rule that name networks, grouped by the positions in `per` that hold addresses.
@@ -70,11 +70,10 @@ impl ExactOverrides {
         interned
     }
 
-    /// Allocates the limit of a block that expires, so that [`OverrideTable::block_end_ms`] recognizes it.
-    pub(super) fn block_until(&mut self, limit: &Limit, end_ms: u64) -> Arc<Limit> {
-        let limit = Arc::new(limit.clone());
-        self.block_ends.insert(Arc::as_ptr(&limit).addr(), (Arc::clone(&limit), end_ms));
-        limit
+    /// Returns the limit by which [`OverrideTable::restriction`] recognizes it.
+    pub(super) fn restrict(&mut self, restriction: &Restriction) -> Arc<Limit> {
+        self.restrictions.insert(Arc::as_ptr(&restriction.limit).addr(), restriction.clone());
+        Arc::clone(&restriction.limit)
     }
 }
 
@@ -121,11 +120,11 @@ impl OverrideTable {
     /// limit may be equal.
     pub(in crate::rules) fn sets_rate_or_capacity(&self, limit: &Arc<Limit>) -> bool {
         self.exact.with_rate_or_capacity.get(limit).is_some_and(|interned| Arc::ptr_eq(interned, limit))
-            || self.block_end_ms(limit).is_some()
+            || self.restriction(limit).is_some()
     }
 
-    pub(in crate::rules) fn block_end_ms(&self, limit: &Arc<Limit>) -> Option<u64> {
-        self.exact.block_ends.get(&Arc::as_ptr(limit).addr()).map(|&(_, end_ms)| end_ms)
+    pub(in crate::rules) fn restriction(&self, limit: &Arc<Limit>) -> Option<&Restriction> {
+        self.exact.restrictions.get(&Arc::as_ptr(limit).addr())
     }
 
     pub(in crate::rules) fn has_exact(&self, key: Key) -> bool {
