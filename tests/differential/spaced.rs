@@ -21,7 +21,7 @@ const RETRY_TOLERANCE: Nanos = Nanos::from_secs(1);
 
 #[test]
 fn spaced_operations_get_the_answers_of_a_standalone_node() {
-    sweep_with(240, &[2_195, 3_233, 3_413, 3_942, 9_578, 10_007, 10_481], async |rng| {
+    sweep_with(240, &[2_195, 3_233, 3_413, 3_942, 5_729, 6_392, 9_578, 10_007, 10_481], async |rng| {
         history(rng, FeatureLevels::SUPPORTED.max).await
     });
 }

@@ -109,6 +109,13 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             } else {
                 None
             };
+            if !self.has_short_timeout()
+                && let Some(shaper) = self.parts.iter().position(Part::has_shaper)
+                && !self.parts[shaper].has_enforced_shaper()
+                && self.router.supports_request_binding()
+            {
+                Box::pin(self.preview_after_shadow_shaper(shaper)).await;
+            }
             self.in_rounds().await
         }
     }

@@ -56,6 +56,17 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         Some(ticket)
     }
 
+    /// A shadow shaper that shares its part with an enforced limit cannot go last, so the parts after it are previewed.
+    pub(super) async fn preview_after_shadow_shaper(&mut self, shaper: usize) {
+        let later =
+            (shaper + 1..self.parts.len()).filter(|&index| charges(&self.parts[index]).next().is_some());
+        let worst = self.worst_outlook(later.collect());
+        let worst = timeout_at(self.router.host(), self.quarter_of_time_left(), worst).await;
+        if let Some((Outlook::Refuses, index)) = worst.flatten() {
+            self.parts[..=index].rotate_right(1);
+        }
+    }
+
     async fn advance_if_full(&mut self, index: usize) -> bool {
         let is_full = index > 0
             && timeout_at(self.router.host(), self.quarter_of_time_left(), self.outlook(index)).await
@@ -90,9 +101,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     /// Only one shaper can be asked last, so several are previewed before any is charged.
     async fn preview_shapers_after(&mut self, first: usize) {
         let shapers = (first + 1..self.parts.len()).filter(|&index| self.parts[index].has_enforced_shaper());
-        let previews: Vec<_> =
-            shapers.map(|index| self.outlook(index).map(move |outlook| (outlook, index))).collect();
-        match join_all(previews).await.into_iter().min() {
+        match self.worst_outlook(shapers.collect()).await {
             Some((Outlook::Refuses, index)) => self.parts[..=index].rotate_right(1),
             // It may yet be charged, so it overtakes only shapers, which are known to have room.
             Some((Outlook::Waits, index)) if self.outlook(first).await == Outlook::Passes => {
@@ -102,6 +111,12 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             }
             Some(_) | None => {}
         }
+    }
+
+    async fn worst_outlook(&self, indexes: Vec<usize>) -> Option<(Outlook, usize)> {
+        let previews =
+            indexes.into_iter().map(|index| self.outlook(index).map(move |outlook| (outlook, index)));
+        join_all(previews).await.into_iter().min()
     }
 
     async fn outlook(&self, index: usize) -> Outlook {
