@@ -36,6 +36,20 @@ const LARGE_COST_DIVISOR: u64 = 100;
 /// Limits that take at least this long for a token lose nothing in a rollback, so the one that a burst empties goes first.
 const SLOW_UNIT_TIME: Nanos = Nanos::from_secs(1);
 
+/// The part with the greatest goes first. Fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Priority {
+    refuses: bool,
+    lockout_seconds: u64,
+    lockout_cap: Reverse<Option<u64>>,
+    precedes_long_wait: bool,
+    risks_no_debt: bool,
+    unit_time_up_to_slow: Option<Nanos>,
+    /// How many such requests the capacity admits.
+    requests: Reverse<Option<u64>>,
+    unit_time: Option<Nanos>,
+}
+
 /// Counters that refused lately, and until when they are expected to.
 #[derive(Debug)]
 pub(crate) struct RecentRefusals(Box<[(Key, Time)]>);
@@ -102,18 +116,18 @@ impl RecentRefusals {
             let likeliest = enforced
                 .map(|demand| {
                     let refuses = self.refuses(part, demand, now);
-                    (
+                    let requests =
+                        demand.spec(&part.limits).map(|spec| spec.limit.cap() / demand.ask.max.max(1));
+                    Priority {
                         refuses,
-                        self.lockout_seconds(part, demand, now),
-                        Reverse(lockout_cap),
-                        refuses || !(has_long_wait && is_ample(part, demand)),
-                        !is_large_post_paid_cost(part, demand),
-                        unit_time(part, demand).min(Some(SLOW_UNIT_TIME)),
-                        Reverse(
-                            demand.spec(&part.limits).map(|spec| spec.limit.cap() / demand.ask.max.max(1)),
-                        ),
-                        unit_time(part, demand),
-                    )
+                        lockout_seconds: self.lockout_seconds(part, demand, now),
+                        lockout_cap: Reverse(lockout_cap),
+                        precedes_long_wait: refuses || !(has_long_wait && is_ample(part, demand)),
+                        risks_no_debt: !is_large_post_paid_cost(part, demand),
+                        unit_time_up_to_slow: unit_time(part, demand).min(Some(SLOW_UNIT_TIME)),
+                        requests: Reverse(requests),
+                        unit_time: unit_time(part, demand),
+                    }
                 })
                 .max();
             let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
@@ -174,9 +188,13 @@ impl RecentRefusals {
 
     /// What is left of a known lockout. Unlike other refusals, it applies to any cost.
     fn lockout_seconds(&self, part: &Part, demand: &Demand, now: Time) -> u64 {
-        let (known, until) = self.0[table_index(demand.key)];
+        let (_, until) = self.0[table_index(demand.key)];
         let locks_out = demand.spec(&part.limits).is_some_and(|spec| spec.limit.block_for().is_some());
-        if locks_out && known == tag(part, demand) { until.since(now + REFUSAL_MARGIN).as_secs() } else { 0 }
+        if locks_out && self.refuses(part, demand, now) {
+            until.since(now + REFUSAL_MARGIN).as_secs()
+        } else {
+            0
+        }
     }
 }
 
