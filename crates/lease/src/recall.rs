@@ -164,8 +164,7 @@ impl Recalls {
     pub fn recall_for_retry_time(&mut self, counter: Counter<'_>, decision: &mut Decision) {
         let (Counter { key, limit, ledger, at, .. }, (wait, interval)) = (counter, RETRY_RECALL);
         let mut history = self.history(key);
-        if !has_long_retry(decision)
-            || matches!(limit.algorithm(), Algorithm::FixedWindow(_))
+        if !may_overstate_retry(limit, decision)
             || ledger.outstanding(key, at).units() == 0
             || within(history.overloaded_at, OVERLOAD, at)
             || self.spans_regions
@@ -323,8 +322,9 @@ pub fn backoff(waited: Nanos) -> Nanos {
 
 /// Whether a denial's retry time may be worth a [recall](Recalls::recall_for_retry_time).
 #[must_use]
-pub fn has_long_retry(decision: &Decision) -> bool {
-    matches!(decision.retry_after, Some(RetryAfter::In(wait)) if wait >= LONG_RETRY)
+pub fn may_overstate_retry(limit: &Limit, decision: &Decision) -> bool {
+    !matches!(limit.algorithm(), Algorithm::FixedWindow(_))
+        && matches!(decision.retry_after, Some(RetryAfter::In(wait)) if wait >= LONG_RETRY)
 }
 
 fn per_second(limit: &Limit) -> u64 {

@@ -5,7 +5,7 @@
 use std::slice;
 
 use leasehold_control::FeatureLevels;
-use leasehold_lease::recall::has_long_retry;
+use leasehold_lease::recall::may_overstate_retry;
 use leasehold_limit::Operation;
 use leasehold_model::RequestId;
 use leasehold_shard::{Acquire, Command, Demand, LimitSpec, Reply};
@@ -36,7 +36,7 @@ impl<H: Host> Router<H> {
         // Whether leases are recalled for an exact retry time depends on the timeout, which only a proposal has.
         let may_recall = cost > 1
             && limit.is_leasable()
-            && matches!(&reply, Reply::Acquired(denied) if !denied.admitted && denied.decisions.iter().any(has_long_retry));
+            && matches!(&reply, Reply::Acquired(denied) if !denied.admitted && denied.decisions.iter().any(|decision| may_overstate_retry(limit, decision)));
         (!must_wait && !may_recall).then_some(reply)
     }
 }

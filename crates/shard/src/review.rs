@@ -172,7 +172,8 @@ impl Shard {
             return;
         }
         // Only a leader's answer from memory is sure to be unrecorded, and only from level 10 does it know of short timeouts.
-        let may_correct_retry = uncommitted.is_some()
+        let may_correct_retry = !acquired.admitted
+            && uncommitted.is_some()
             && self.replication.has_feature_level_10()
             && acquired.decisions.iter().filter(|decision| !decision.allowed).count() == 1;
         let decided = acquire.demands.iter().zip(&mut acquired.decisions).enumerate();
