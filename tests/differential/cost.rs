@@ -283,3 +283,18 @@ fn equal_floods_get_similar_shares() {
         expect(shares.iter().all(|share| share * sidecars >= 5 * rate), (rate, commit_ms, is_hurried, shares))
     });
 }
+
+#[test]
+fn a_large_quota_answers_large_costs_from_memory() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 10000000/day, algorithm: fixed_window"]));
+        let mut waited = 0;
+        for nth in 0..600 {
+            pause(2).await;
+            let sent = Instant::now();
+            world.send(nth % 6, &Call::check(&nth.to_string(), 400)).await;
+            waited += u32::from(nth >= 300 && !sent.elapsed().is_zero());
+        }
+        assert_eq!(waited, 0);
+    });
+}

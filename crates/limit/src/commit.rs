@@ -21,8 +21,10 @@ const WINDOW_MAX: Nanos = Nanos::from_secs(60);
 const LOG_UNITS_MAX: u64 = 1_000;
 /// A crash costs a long limit at most one part in this many.
 const LONG_DIVISOR: u64 = 1_000;
-/// The largest allowance of a long limit. It serves any key that is too quiet for a lease.
-const LONG_UNITS_MAX: u64 = 5;
+/// This allowance of a long limit serves any key that is too quiet for a lease, at a cost of 1.
+const LONG_UNITS: u64 = 5;
+/// Beyond that it is one part in this many, because a very large limit often has large costs.
+const LARGE_DIVISOR: u64 = 20_000;
 /// Limits over more than a month always commit first.
 const LONG_PERIOD_MAX: Nanos = Nanos::from_secs(31 * 86_400);
 
@@ -54,7 +56,8 @@ impl Limit {
         if short > 0 || commits_first {
             short
         } else {
-            (self.n().min(self.cap()) / LONG_DIVISOR).min(LONG_UNITS_MAX)
+            let size = self.n().min(self.cap());
+            (size / LONG_DIVISOR).min((size / LARGE_DIVISOR).clamp(LONG_UNITS, UNITS_MAX))
         }
     }
 
@@ -146,9 +149,11 @@ mod tests {
             window(2_500, 1),
             window(100_000, 31),
             window(100_000, 32),
+            window(10_000_000, 1),
+            window(1_000_000_000, 1),
         ];
-        assert_eq!(limits.each_ref().map(Limit::allowance), [0, 1, 2, 5, 0]);
-        assert_eq!(limits.map(|limit| limit.with_commit_mode(CommitMode::WriteThrough).allowance()), [0; 5]);
+        assert_eq!(limits.each_ref().map(Limit::allowance), [0, 1, 2, 5, 0, 500, 1_000]);
+        assert_eq!(limits.map(|limit| limit.with_commit_mode(CommitMode::WriteThrough).allowance()), [0; 7]);
     }
 
     #[test]
