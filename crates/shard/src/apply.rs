@@ -381,6 +381,16 @@ impl EvaluatedAcquire {
             && !self.has_holds
     }
 
+    /// Whether all its limits refuse, so that it is admitted only as a shadow check, and at most its reply would be stored.
+    pub(crate) fn is_shadow_refusal(&self) -> bool {
+        let Evaluation { acquired, touched, lockouts } = &self.evaluation;
+        touched.is_empty()
+            && lockouts.is_empty()
+            && acquired.admitted
+            && !acquired.decisions.is_empty()
+            && acquired.decisions.iter().all(|decision| !decision.allowed)
+    }
+
     pub(crate) fn into_reply(self) -> Reply {
         Reply::Acquired(self.evaluation.acquired)
     }

@@ -131,6 +131,10 @@ impl Uncommitted {
             // A refusal at the domain's key bound goes through the log, which makes the sweep look for room.
             Err(reply) => return unless_tenant_full(reply),
             Ok(evaluated) if evaluated.changes_nothing() => return Some(evaluated.into_reply()),
+            // Like any denial, it is remembered only under a caller's id.
+            Ok(evaluated) if !acquire.remember_denial && evaluated.is_shadow_refusal() => {
+                return Some(evaluated.into_reply());
+            }
             Ok(evaluated) => evaluated,
         };
         let is_covered = shard.leader_permissions.lease.is_some_and(|lease| {
