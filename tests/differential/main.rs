@@ -13,6 +13,7 @@ mod cost;
 mod denials;
 mod descriptors;
 mod duplicates;
+mod floods;
 mod generate;
 mod late;
 mod late_owners;

@@ -1,9 +1,11 @@
 //! A request id keeps its first answer when the rules change between two attempts.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use leasehold_decide::{CheckError, Decider, Settlement, Usage};
 
 use crate::spaced::describe;
-use crate::world::{Call, World, pause};
+use crate::world::{Call, World, pause, rules};
 use crate::{ALGORITHMS, Rng, expect, simulate, sweep};
 
 /// The names and fields of rules, in file order.
@@ -204,4 +206,37 @@ fn a_reused_id_is_refused_although_the_replaced_rules_would_need_no_counter() {
             assert_eq!(reused.unwrap_err(), CheckError::RequestIdReused, "{earlier}");
         });
     }
+}
+
+#[test]
+fn a_hurried_check_does_not_wait_for_its_id_to_be_registered() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 100/day, on_unavailable: deny"]));
+        world.cluster.commit_ms.store(9, Relaxed);
+        let mut admitted = 0;
+        for id in 0..60_u8 {
+            pause(50).await;
+            let call = Call { id: Some(id.into()), ..Call::check("a", 1).hurried() };
+            admitted += u32::from(world.send(usize::from(id % 6), &call).await.is_allowed());
+        }
+        // The others follow an entry on their own shard, such as that registration.
+        assert!(admitted >= 48, "{admitted}");
+    });
+}
+
+#[test]
+fn a_hurried_check_cannot_reuse_an_id() {
+    sweep(24, async |mut rng| {
+        let (world, process) =
+            (World::new(1, rng.below(u64::MAX), &rules(&["limit: 100/day"])), 3 + rng.index(3));
+        let send = async |user, process: usize| {
+            Call { id: Some(1), ..Call::check(user, 1).hurried() }
+                .send(&world.processes[process])
+                .await
+                .is_ok()
+        };
+        let together = tokio::join!(send("a", process), send("b", process));
+        let later = (send("c", rng.index(6)).await, send("a", rng.index(6)).await);
+        expect((together, later) == ((true, false), (false, true)), (together, later))
+    });
 }

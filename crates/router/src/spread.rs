@@ -15,8 +15,6 @@ mod rollback;
 mod running;
 mod split;
 
-use std::time::Duration;
-
 use leasehold_control::FeatureLevels;
 use leasehold_limit::CommitMode;
 use leasehold_limit::late::WhenLate;
@@ -42,7 +40,7 @@ use split::{only_shard, split_refund, split_reset};
 struct Routing {
     shards: Shards,
     level: u32,
-    timeout: Duration,
+    arrived: Time,
     deadline: Time,
     is_report: bool,
     when_late: WhenLate,
@@ -59,9 +57,10 @@ impl<H: Host> Router<H> {
         if !fit_to_level(&mut batch.limits, level) {
             return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
         }
-        let (timeout, is_report) = (deadline.since(self.host().now()), is_report(&batch));
+        let arrived = self.host().now();
+        let (timeout, is_report) = (deadline.since(arrived), is_report(&batch));
         let when_late = late::classify(&mut batch, if is_report { REPORT_MAX } else { timeout }, level);
-        let routing = Routing { shards, level, timeout, deadline, is_report, when_late };
+        let routing = Routing { shards, level, arrived, deadline, is_report, when_late };
         // A caller's id is first recorded on a shard that the id selects, which detects its reuse for other
         // counters.
         // The rare paths are boxed, so that the future of a plain check does not carry their size.
@@ -73,7 +72,8 @@ impl<H: Host> Router<H> {
 
     /// Sends a batch to its only shard, or spreads it over several.
     async fn dispatch(&self, mut batch: Batch, routing: Routing) -> Result<Vec<Reply>, RequestError> {
-        let Routing { shards, level, timeout, deadline, is_report, when_late } = routing;
+        let Routing { shards, level, arrived, deadline, is_report, when_late } = routing;
+        let timeout = deadline.since(arrived);
         request_id::choose_ids_and_denial_caching(&mut batch, || self.host().random());
         if let [Command::Acquire(acquire)] = &batch.commands[..]
             && let Some(divided) = self.divide_among_shares(&batch.limits, acquire)
@@ -106,10 +106,11 @@ impl<H: Host> Router<H> {
                     when_late == WhenLate::RollBack && request_id::drop_sidecar_id(&mut batch, timeout);
                 let call = self.shard_call(shard, batch);
                 let replies = call.replies(deadline, deadline).await;
+                // Any later, a sidecar could time out and fail open.
+                let halfway = arrived + timeout / 2;
                 if let Ok([refusal]) = replies.as_deref()
                     && let Some(store) = call.store_refusal(refusal, deadline)
-                    && let Some(Ok(stored)) =
-                        Box::pin(timeout_at(self.host(), self.refusal_deadline(deadline), store)).await
+                    && let Some(Ok(stored)) = Box::pin(timeout_at(self.host(), halfway, store)).await
                 {
                     return Ok(vec![stored]);
                 }

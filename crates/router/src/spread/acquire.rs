@@ -16,6 +16,8 @@ mod round;
 mod scarcest;
 mod shapers;
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
 use futures_util::future::{FutureExt as _, join, join_all};
 use leasehold_limit::late::GRACE;
 use leasehold_limit::{Decision, Operation, TokenRequest};
@@ -48,6 +50,8 @@ pub(super) struct MultiShardAcquire<'a, H> {
     goes_alone: Option<PartId>,
     /// Empty except in a burst.
     remaining: Remaining,
+    /// Counts a round's parts before any of them is sent.
+    parts_sent: AtomicUsize,
     /// The caller's.
     deadline: Time,
     check: Option<&'a RunningCheck>,
@@ -79,6 +83,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             parts,
             goes_alone: None,
             remaining: Remaining::new(),
+            parts_sent: AtomicUsize::new(0),
             deadline,
             check,
         }
@@ -187,12 +192,22 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             None => call.reply_by(self.deadline, self.calls_end()).await,
         };
         self.record(part, &reply);
+        if self.is_uncharged_sidecar_check(part) {
+            return reply;
+        }
         if let Some(store) = reply.as_ref().ok().and_then(|reply| call.store_refusal(reply, self.deadline)) {
             // Under a shared id, only a stored denial permits rollbacks.
             reply = if self.id_chosen_by == IdChosenBy::Node { store.await.or(reply) } else { store.await };
             self.record(part, &reply);
         }
         reply
+    }
+
+    /// Whether a refusal of this part would be stored only to permit rollbacks, and there can be none.
+    fn is_uncharged_sidecar_check(&self, part: &Part) -> bool {
+        self.id_chosen_by == IdChosenBy::Sidecar
+            && self.parts_sent.load(Relaxed) == 1
+            && !changes_when_refused(&part.limits)
     }
 
     /// Unconditional demands do not depend on each other, and nothing of them is rolled back.
@@ -396,6 +411,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     /// `marker` is the operation of the extra demand that carries the digest. `BindRefused` also says that another shard has
     /// refused. `after_charges`: a denial of this part would roll back others.
     fn part_call(&self, part: &Part, marker: Operation, after_charges: bool) -> ShardCall<H> {
+        self.parts_sent.fetch_add(1, Relaxed);
         let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
         acquire.remember_denial |= after_charges && self.id_chosen_by == IdChosenBy::Sidecar;
         if self.digest.is_some() || marker == Operation::BindRefused {

@@ -4,12 +4,16 @@
 //! request, on a shard that the id itself selects. Invariant: no limit depends on the registration. If that shard does not answer,
 //! the request goes on, and each of its own shards still checks the digest.
 
+use std::future::pending;
+use std::iter;
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::{FutureExt as _, join, select};
 use leasehold_control::Control;
 use leasehold_limit::Operation;
-use leasehold_limit::late::GRACE;
-use leasehold_model::{NodeId, RequestId, ShardId};
+use leasehold_limit::late::{GRACE, WhenLate};
+use leasehold_model::{Key, NodeId, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Reset, Settled};
 
 use super::Routing;
@@ -100,18 +104,38 @@ pub(super) fn drop_sidecar_id(batch: &mut Batch, timeout: Duration) -> bool {
 }
 
 impl<H: Host> Router<H> {
-    /// Dispatches `batch` unless another request has registered its id.
+    /// Dispatches `batch` unless another request has registered its id. Requests that share a counter stay in order.
     pub(super) async fn register_and_dispatch(
         &self,
         batch: Batch,
         registration: Registration,
         routing: Routing,
     ) -> Result<Vec<Reply>, RequestError> {
-        let (shard, id, deadline) = (registration.shard, registration.id, routing.deadline);
-        if self.is_request_id_reused(&batch, registration, deadline).await {
+        let (host, Routing { arrived, deadline, .. }) = (self.host(), routing);
+        let (shard, id, timeout) = (registration.shard, registration.id, deadline.since(arrived));
+        let mut ticket = self.0.arrival_order.enqueue(batch.commands.iter().flat_map(Command::keys));
+        let same_id =
+            self.0.arrival_order.enqueue(iter::once(Key::from_u128(id.session ^ u128::from(id.seq))));
+        // A short timeout has no room for two commits in turn. A preview finds any registration but a concurrent one.
+        let previewed = (routing.when_late != WhenLate::Unspecified && !same_id.has_to_wait())
+            .then(|| registration.batch.clone());
+        let preview = async {
+            match previewed.as_ref().map(|batch| (&batch.limits, &batch.commands[..])) {
+                Some((limits, [Command::Acquire(acquire)])) => {
+                    self.preview_once(shard, limits, acquire, deadline).await == Ok(REUSED)
+                }
+                Some(_) | None => pending().await,
+            }
+        };
+        let registered = self.register(registration, arrived + timeout / REGISTRATION_TIME_DIVISOR).shared();
+        let (is_reused, _) = select(registered.clone(), pin!(preview)).await.factor_first();
+        timeout_at(host, arrived + timeout / TURN_TIME_DIVISOR, ticket.turn()).await;
+        drop(ticket);
+        if is_reused {
             return Ok(vec![REUSED]);
         }
-        let replies = self.dispatch(batch, routing).await?;
+        // The caller's next request is to find the registration.
+        let replies = join(self.dispatch(batch, routing), registered).await.0?;
         if replies == [REUSED] {
             // The id's first request was registered in another region, or not at all. This registration would refuse its
             // retries. A reset of nothing carries the acknowledgement that drops it.
@@ -125,20 +149,11 @@ impl<H: Host> Router<H> {
         Ok(replies)
     }
 
-    /// Sends the registration of `batch`, and returns whether another request holds the id. Calls that share a counter
-    /// return in order.
-    async fn is_request_id_reused(
-        &self,
-        batch: &Batch,
-        Registration { shard, batch: registration, .. }: Registration,
-        deadline: Time,
-    ) -> bool {
-        let now = self.host().now();
-        let left = deadline.since(now);
-        let mut ticket = self.0.arrival_order.enqueue(batch.commands.iter().flat_map(Command::keys));
-        let is_down = self.0.failed_registrations.lock().contains(&shard);
-        let wait_until = if is_down { now } else { now + left / REGISTRATION_TIME_DIVISOR };
-        let (router, call) = (self.clone(), self.shard_call(shard, registration));
+    /// Sends a registration, and returns whether another request is known by `wait_until` to hold the id.
+    async fn register(&self, Registration { shard, batch, .. }: Registration, wait_until: Time) -> bool {
+        let (now, is_down) = (self.host().now(), self.0.failed_registrations.lock().contains(&shard));
+        let wait_until = if is_down { now } else { wait_until };
+        let (router, call) = (self.clone(), self.shard_call(shard, batch));
         // It outlives a short wait, to tell a slow shard from one that is down.
         let register = async move {
             let reply = call.reply(wait_until.max(now + GRACE)).await;
@@ -152,7 +167,6 @@ impl<H: Host> Router<H> {
         };
         let reply =
             timeout_at(self.host(), wait_until, Uncancellable::new(self.host(), Box::pin(register))).await;
-        timeout_at(self.host(), now + left / TURN_TIME_DIVISOR, ticket.turn()).await;
         reply == Some(Ok(REUSED))
     }
 

@@ -92,7 +92,9 @@ impl<H: Host> MultiShardAcquire<'_, H> {
         let (replies, later) = if may_overlap {
             match select(replies, pin!(self.until_predicted_to_pass(first, &calls, overlap))).await {
                 Either::Right(((), replies)) => {
-                    join(replies, self.overlapping_round(end, later_lengths)).await
+                    // Polled first, so that a refusal in this round knows of its charges.
+                    let (later, replies) = join(self.overlapping_round(end, later_lengths), replies).await;
+                    (replies, later)
                 }
                 Either::Left((replies, _))
                     if overlap == Overlap::Begun
