@@ -213,7 +213,7 @@ impl<T> Leader<T> {
             }
         }
         // A refund or a refill may yet let the earlier attempt pass, and nobody would roll that back.
-        if matches!(&reply, Some(Reply::Acquired(acquired)) if !acquired.admitted)
+        if matches!(&reply, Some(Reply::Acquired(acquired)) if !acquired.admitted || acquired.is_shadow_refusal())
             && self.is_retry_of_queued(command)
         {
             return None;

@@ -375,20 +375,11 @@ pub(crate) fn unless_tenant_full(reply: Reply) -> Option<Reply> {
 
 impl EvaluatedAcquire {
     pub(crate) fn changes_nothing(&self) -> bool {
-        self.evaluation.touched.is_empty()
-            && self.evaluation.lockouts.is_empty()
-            && self.cache_under.is_none()
-            && !self.has_holds
+        self.changes_no_counter() && self.cache_under.is_none()
     }
 
-    /// Whether all its limits refuse, so that it is admitted only as a shadow check, and at most its reply would be stored.
-    pub(crate) fn is_shadow_refusal(&self) -> bool {
-        let Evaluation { acquired, touched, lockouts } = &self.evaluation;
-        touched.is_empty()
-            && lockouts.is_empty()
-            && acquired.admitted
-            && !acquired.decisions.is_empty()
-            && acquired.decisions.iter().all(|decision| !decision.allowed)
+    pub(crate) fn changes_no_counter(&self) -> bool {
+        self.evaluation.touched.is_empty() && self.evaluation.lockouts.is_empty() && !self.has_holds
     }
 
     pub(crate) fn into_reply(self) -> Reply {

@@ -253,6 +253,14 @@ pub struct Acquired {
     pub decisions: Vec<Decision>,
 }
 
+impl Acquired {
+    /// Whether it is admitted although all its limits refuse, because they are shadow limits.
+    #[must_use]
+    pub fn is_shadow_refusal(&self) -> bool {
+        self.admitted && !self.decisions.is_empty() && self.decisions.iter().all(|decision| !decision.allowed)
+    }
+}
+
 /// Why a command was not carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {

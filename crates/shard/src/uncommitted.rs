@@ -132,7 +132,11 @@ impl Uncommitted {
             Err(reply) => return unless_tenant_full(reply),
             Ok(evaluated) if evaluated.changes_nothing() => return Some(evaluated.into_reply()),
             // Like any denial, it is remembered only under a caller's id.
-            Ok(evaluated) if !acquire.remember_denial && evaluated.is_shadow_refusal() => {
+            Ok(evaluated)
+                if !acquire.remember_denial
+                    && evaluated.evaluation.acquired.is_shadow_refusal()
+                    && evaluated.changes_no_counter() =>
+            {
                 return Some(evaluated.into_reply());
             }
             Ok(evaluated) => evaluated,
