@@ -240,3 +240,30 @@ fn a_hurried_check_cannot_reuse_an_id() {
         expect((together, later) == ((true, false), (false, true)), (together, later))
     });
 }
+
+#[test]
+fn the_winner_of_a_race_for_an_id_can_retry() {
+    sweep(24, async |mut rng| {
+        let world = World::new(1, rng.below(u64::MAX), &rules(&["limit: 100/day"]));
+        let send = async |user, cost, process: usize| {
+            Call { id: Some(1), ..Call::check(user, cost).hurried() }
+                .send(&world.processes[process])
+                .await
+                .is_ok()
+        };
+        world.cluster.commit_ms.store(2, Relaxed);
+        let gap_ms = rng.below(2);
+        let together = tokio::join!(send("a", 1, 3), async {
+            pause(gap_ms).await;
+            send("a", 2, 4).await
+        });
+        pause(100).await;
+        // At the same moment, one can win the registration and the other the counter. Then neither stays registered.
+        let is_reusable = gap_ms > 0 && send("c", 1, 5).await;
+        let retried = (send("a", 1, 5).await, send("a", 2, 5).await);
+        expect(
+            together.0 != together.1 && retried == together && !is_reusable,
+            (together, retried, is_reusable),
+        )
+    });
+}

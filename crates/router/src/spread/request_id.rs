@@ -135,8 +135,9 @@ impl<H: Host> Router<H> {
             return Ok(vec![REUSED]);
         }
         // The caller's next request is to find the registration.
-        let replies = join(self.dispatch(batch, routing), registered).await.0?;
-        if replies == [REUSED] {
+        let (replies, is_registered_by_other) = join(self.dispatch(batch, routing), registered).await;
+        let replies = replies?;
+        if replies == [REUSED] && !is_registered_by_other {
             // The id's first request was registered in another region, or not at all. This registration would refuse its
             // retries. A reset of nothing carries the acknowledgement that drops it.
             let settled = vec![Settled { session: id.session, below: id.seq.saturating_add(1) }];
