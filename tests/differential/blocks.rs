@@ -87,3 +87,26 @@ fn a_retry_time_allows_for_the_end_of_a_lower_override() {
         });
     }
 }
+
+#[test]
+fn a_cost_that_fits_after_a_lower_override_has_a_retry_time() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 100/day, algorithm: sliding_log"]));
+        world.set_override_for("a", "10/day", Some(60));
+        world.send(0, &Call::check("a", 4)).await;
+        for (cost, is_retryable) in [(6, true), (60, false)] {
+            let retry = world
+                .send(0, &Call { second: Some(("a", cost)), ..Call::check("a", cost) })
+                .await
+                .retry_after();
+            assert_eq!(matches!(retry, Some(RetryAfter::In(_))), is_retryable, "twice {cost}");
+        }
+        for (cost, expected) in [(11, 61), (96, 61), (97, 86_400)] {
+            let retry = world.send(0, &Call::check("a", cost)).await.retry_after();
+            assert!(
+                matches!(retry, Some(RetryAfter::In(wait)) if wait.secs_ceil() == expected),
+                "{cost}: {retry:?}"
+            );
+        }
+    });
+}

@@ -36,13 +36,17 @@ impl Restriction {
         self.end_ms
     }
 
-    /// Corrects the waits of a refusal, given the time `left` until the next limit applies. A cost above the capacity of a
-    /// lowered limit stays refused as such.
-    pub fn shorten_waits(&self, decision: &mut Decision, left: Nanos) {
+    /// Corrects the waits of the refusal of `cost`, given the time `left` until the next limit applies.
+    pub fn shorten_waits(&self, decision: &mut Decision, cost: u64, left: Nanos) {
         match decision.retry_after {
             Some(RetryAfter::Never) if self.limit.cap() == 0 => {
                 decision.retry_after = Some(RetryAfter::In(left));
                 (decision.reset_after, decision.next_unit_after) = (left, left);
+            }
+            Some(RetryAfter::Never) if (self.limit.cap()..=self.next.cap()).contains(&cost) => {
+                let used = self.limit.cap().saturating_sub(decision.remaining);
+                let wait = if used <= self.next.cap() - cost { left } else { left.max(decision.reset_after) };
+                decision.retry_after = Some(RetryAfter::In(wait));
             }
             Some(RetryAfter::In(wait)) => {
                 decision.retry_after = Some(RetryAfter::In(self.shorten(wait, left)));
