@@ -285,16 +285,20 @@ fn equal_floods_get_similar_shares() {
 }
 
 #[test]
-fn a_large_quota_answers_large_costs_from_memory() {
-    simulate(async {
-        let world = World::new(1, 1, &rules(&["limit: 10000000/day, algorithm: fixed_window"]));
-        let mut waited = 0;
-        for nth in 0..600 {
-            pause(2).await;
-            let sent = Instant::now();
-            world.send(nth % 6, &Call::check(&nth.to_string(), 400)).await;
-            waited += u32::from(nth >= 300 && !sent.elapsed().is_zero());
-        }
-        assert_eq!(waited, 0);
-    });
+fn large_costs_of_a_large_quota_and_checks_beside_a_concurrency_rule_need_no_commit() {
+    for (fields, cost) in [
+        (&["limit: 10000000/day, algorithm: fixed_window"][..], 400),
+        (&["concurrency: 3", "limit: 100/min, shard_with: r0"], 1),
+    ] {
+        simulate(async {
+            let (world, mut waited) = (World::new(1, 1, &rules(fields)), 0);
+            for nth in 0..600 {
+                pause(2).await;
+                let sent = Instant::now();
+                world.send(nth % 6, &Call::check(&nth.to_string(), cost)).await;
+                waited += u32::from(nth >= 300 && !sent.elapsed().is_zero());
+            }
+            assert_eq!(waited, 0, "{fields:?}");
+        });
+    }
 }

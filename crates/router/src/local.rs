@@ -34,9 +34,10 @@ impl<H: Host> Router<H> {
         let must_wait =
             matches!(&command, Command::Acquire(acquire) if reply.is_provisional(limits, acquire));
         // Whether leases are recalled for an exact retry time depends on the timeout, which only a proposal has.
+        let may_overstate = |decision| may_overstate_retry(limit, decision);
         let may_recall = cost > 1
             && limit.is_leasable()
-            && matches!(&reply, Reply::Acquired(denied) if !denied.admitted && denied.decisions.iter().any(|decision| may_overstate_retry(limit, decision)));
+            && matches!(&reply, Reply::Acquired(denied) if !denied.admitted && denied.decisions.iter().any(may_overstate));
         (!must_wait && !may_recall).then_some(reply)
     }
 }

@@ -63,7 +63,9 @@ impl Acquire {
         let fits = |demand: &Demand| {
             demand.spec(limits).is_some_and(|spec| spec.limit.fits_allowance(demand.ask.max))
         };
-        self.id == self.session_id() && !self.demands.is_empty() && self.demands.iter().all(fits)
+        self.id == self.session_id()
+            && self.demands.iter().all(|demand| only_reads(limits, demand) || fits(demand))
+            && self.demands.iter().any(fits)
     }
 
     /// Whether it [fits the allowances](Self::fits_allowances), or would need none if it were refused.
@@ -148,7 +150,7 @@ impl Uncommitted {
         let may_charge = |(demand, decision): (&Demand, &Decision)| {
             let Some(spec) = demand.spec(limits) else { return false };
             let is_charged = touched.iter().any(|touched| touched.key == demand.key);
-            replays_exactly(&spec.limit, demand, decision)
+            (only_reads(limits, demand) || replays_exactly(&spec.limit, demand, decision))
                 && (!is_charged || self.may_charge(shard, spec, acquire, (demand, decision), at))
         };
         let may_answer = is_covered
@@ -346,6 +348,11 @@ impl Uncommitted {
         }
         Reply::Acquired(acquired)
     }
+}
+
+/// Whether it is a peek, as a check under a concurrency rule is. That needs no allowance.
+fn only_reads(limits: &[LimitSpec], demand: &Demand) -> bool {
+    demand.ask.is_peek() && demand.operation(limits) == Operation::Check
 }
 
 /// Whether a replica that charges the demand's units reaches the state that `decision` describes.
