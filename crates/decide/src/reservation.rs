@@ -33,7 +33,7 @@ const CONSISTENCIES: [Consistency; 3] =
     [Consistency::Eventual, Consistency::Strict, Consistency::SingleOwner];
 /// Under `WriteThrough`, every request on the counter commits before it is answered. Otherwise some may not.
 const COMMIT_MODES: [CommitMode; 2] = [CommitMode::Unspecified, CommitMode::WriteThrough];
-const KINDS: [Kind; 4] = [Kind::Tokens, Kind::Slot, Kind::Uncharged, Kind::ShadowSlot];
+const KINDS: [Kind; 3] = [Kind::Tokens, Kind::Slot, Kind::ShadowSlot];
 
 /// The id of a reservation. Pass it to another process as text.
 #[derive(Clone, PartialEq, Eq)]
@@ -66,8 +66,6 @@ pub(crate) enum Kind {
     Tokens,
     /// One request in flight under a concurrency rule.
     Slot,
-    /// A shadow rule refused, so there is only a hold to remove.
-    Uncharged,
     /// A slot under a shadow rule, whose loss must not stop the caller's work.
     ShadowSlot,
 }
@@ -82,7 +80,6 @@ impl ReservedCounter {
         let cost = match self.kind {
             Kind::Tokens => cost.unwrap_or(self.reserved),
             Kind::Slot | Kind::ShadowSlot => 0,
-            Kind::Uncharged => self.reserved,
         };
         Operation::Settle { hold: self.hold, cost }
     }

@@ -254,10 +254,12 @@ pub struct Acquired {
 }
 
 impl Acquired {
-    /// Whether it is admitted although all its limits refuse, because they are shadow limits.
+    /// Whether a shadow limit refuses, and it is admitted without taking anything.
     #[must_use]
     pub fn is_shadow_refusal(&self) -> bool {
-        self.admitted && !self.decisions.is_empty() && self.decisions.iter().all(|decision| !decision.allowed)
+        self.admitted
+            && self.decisions.iter().all(|decision| decision.granted == 0)
+            && self.decisions.iter().any(|decision| !decision.allowed)
     }
 }
 

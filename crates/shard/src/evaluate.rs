@@ -122,7 +122,11 @@ impl Shard {
         };
         let (mut decisions, mut fits) = (Vec::with_capacity(demands.len()), true);
         for demand in demands {
-            let decision = evaluator.demand(demand)?;
+            let decision = if demand.holds_nothing(limits, demands.iter().zip(&decisions)) {
+                Decision::NOT_EVALUATED
+            } else {
+                evaluator.demand(demand)?
+            };
             fits &= decision.allowed || demand.shadow;
             decisions.push(decision);
         }

@@ -48,7 +48,8 @@ pub use refill::RefillLease;
 // Replication between regions. `Topology` places a shard among them, `Streams` is its leader's traffic with
 // them, and `Encoded` is their state or a message as plain values.
 pub use replication::{
-    Encoded, Exchange, Frame, Replication, Streams, Topology, hold_key, is_pending, pending_retry,
+    Encoded, Exchange, Frame, Replication, Streams, Topology, hold_key, hold_number, is_pending,
+    pending_retry,
 };
 pub use replies::CachedReply;
 pub use request_ids::{REFUND_SALT, REPORT_SALT, ROUTED_REFUND_SALT, refusal_id};

@@ -36,7 +36,7 @@ use self::event::Event;
 pub use self::event::{Exchange, Frame};
 use self::guard::Guard;
 use self::link::Link;
-pub use self::reservation::hold_key;
+pub use self::reservation::{hold_key, hold_number};
 use self::reset::Resets;
 pub use self::streams::Streams;
 use self::strict::PENDING_RETRY;

@@ -110,11 +110,7 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
 
     fn cancel_undecided(&self) {
         let (Ok(plan), Ok(_)) = (self.plan(), Handle::try_current()) else { return };
-        // A shadow rule has a hold even if it has refused, so a credit could be for nothing.
-        let undecided = plan.into_answer();
-        let is_shadow =
-            |name: &str| undecided.matched().any(|one| one.rule.shadow && *one.rule.name == *name);
-        self.cancel(&undecided, &|part| Some(if is_shadow(&part.rule) { part.reserved } else { 0 }));
+        self.cancel(&plan.into_answer(), &|_| true);
     }
 
     fn cancel_if_late(&self, answer: &Answer) {
@@ -124,17 +120,17 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
                 .matched()
                 .any(|one| !one.degraded() && one.decision().is_some_and(|decision| decision.granted > 0));
         if is_charged || self.deadline.left(Instant::now()).is_zero() {
-            self.cancel(answer, &|part| (is_charged || part.is_late).then_some(0));
+            self.cancel(answer, &|part| is_charged || part.is_late);
         }
     }
 
-    /// Settles in the background each part for which there is a `cost`.
-    fn cancel(&self, answer: &Answer, cost: &dyn Fn(&ReservedCounter) -> Option<u64>) {
+    /// Settles for 0, in the background, each part that `may_be_charged`.
+    fn cancel(&self, answer: &Answer, may_be_charged: &dyn Fn(&ReservedCounter) -> bool) {
         if self.request.request_id.is_some() {
             return;
         }
         let (Ok(parts), Some(secret)) = (self.parts(answer), self.secret()) else { return };
-        let settle = |part: &ReservedCounter| Some(part.settlement(Some(cost(part)?)));
+        let settle = |part: &ReservedCounter| may_be_charged(part).then(|| part.settlement(Some(0)));
         let demands = demands_for(&parts, settle, secret, self.active.region.as_ref());
         // An attempt may overtake the reservation until that is past its deadline.
         let in_flight = self.deadline.0.map(|_| self.deadline.left(Instant::now()).min(IN_FLIGHT_MAX));

@@ -11,7 +11,7 @@ use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, RuleBook, drop_replaced};
 use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, RuleKeys, TokenRequest};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
-use leasehold_shard::{Demand, LimitSpec};
+use leasehold_shard::{Demand, LimitSpec, hold_number};
 
 use super::{AnswerPosition, CallerLimits, InlineVec, KEEP_STORED_LIMIT, Plan};
 use crate::best_effort::BestEffortDemand;
@@ -94,7 +94,7 @@ impl Planner<'_> {
                     .options
                     .reservation_nonce
                     .filter(|_| sent.cost > 0 && (is_concurrency || !self.options.reserves_only_slots));
-                let hold = nonce.map(|nonce| NonZeroU64::MIN | (nonce ^ ((descriptor as u64) << 1)));
+                let hold = nonce.and_then(|nonce| NonZeroU64::new(hold_number(nonce, descriptor)));
                 // Only a reservation can release a concurrency slot, so nothing else takes one.
                 let cost = if is_concurrency { hold.is_some().into() } else { sent.cost };
                 let position = AnswerPosition { descriptor, match_index: answers.len(), cost, hold };

@@ -68,13 +68,14 @@ impl Plan {
             // Settling brings its own operation, so keep only what a counter stores of its limit.
             let limit = demand.spec(&self.limits)?.limit.stored();
             let matched = &answer.descriptors[position.descriptor].matched[position.match_index];
-            // Without the owner's reply, the hold tells whether an enforced rule was charged, and a shadow rule most likely was.
+            // Without the owner's reply, the hold tells whether the counter was charged.
             // A request that fails closed is only previewed, which says nothing of its earlier attempts.
             let is_previewed = answer.degraded && !answer.is_allowed();
             let decision = matched.decision().filter(|_| matched.source == Source::Owner && !is_previewed);
-            let kind = if decision.is_some_and(|decision| decision.granted == 0) {
-                Kind::Uncharged
-            } else if matched.rule.is_concurrency() {
+            if decision.is_some_and(|decision| decision.granted == 0) {
+                return None;
+            }
+            let kind = if matched.rule.is_concurrency() {
                 if matched.rule.shadow { Kind::ShadowSlot } else { Kind::Slot }
             } else {
                 Kind::Tokens

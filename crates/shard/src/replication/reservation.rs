@@ -8,7 +8,7 @@
 use std::mem::discriminant;
 use std::sync::Arc;
 
-use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, RegionCopy, State};
+use leasehold_limit::{Algorithm, CommitMode, Consistency, Decision, Limit, Operation, RegionCopy, State};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
 use super::event::{Change, Charge};
@@ -19,10 +19,36 @@ const CREDITS_SALT: u64 = u64::from_be_bytes(*b"credited");
 /// Entries of that log. Beyond, the oldest are dated later, which can only reduce a credit.
 const CREDITS_MAX: u64 = 128;
 
+/// The lowest bits of a key's high half, which a hold shares with its counter.
+const SHARED_BITS: u32 = 16;
+
+/// The number that derives the [keys](hold_key) of one descriptor's holds, from a random `nonce`. It is never 0.
+#[must_use]
+pub const fn hold_number(nonce: u64, descriptor: usize) -> u64 {
+    ((nonce ^ ((descriptor as u64) << 1)) | 1) << SHARED_BITS
+}
+
 /// The key of a hold on `counter`. It is on the same shard.
 #[must_use]
 pub const fn hold_key(counter: Key, hold: u64) -> Key {
     Key { high: counter.high ^ hold, low: counter.low }
+}
+
+impl Demand {
+    /// Whether it is the hold of a shadow counter that has refused. Settling that would credit tokens that were never charged.
+    pub(crate) fn holds_nothing<'a>(
+        &self,
+        limits: &[LimitSpec],
+        earlier: impl Iterator<Item = (&'a Self, &'a Decision)>,
+    ) -> bool {
+        let is_hold = |demand: &Self| demand.operation(limits) == Operation::Hold;
+        let mut counters = earlier.filter(|(other, _)| {
+            other.key.low == self.key.low
+                && (other.key.high ^ self.key.high).trailing_zeros() >= SHARED_BITS
+                && !is_hold(other)
+        });
+        self.shadow && is_hold(self) && counters.all(|(_, decision)| decision.granted == 0)
+    }
 }
 
 impl LimitSpec {
