@@ -8,7 +8,7 @@ use leasehold_decide::{Decider as _, Hits, Settlement, Usage};
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
-use crate::{expect, sweep, sweep_with};
+use crate::{ALGORITHMS, expect, sweep, sweep_with};
 
 const OPEN: &[&str] = &["shadow: true", "on_unavailable: allow", "on_unavailable: best_effort"];
 
@@ -232,5 +232,33 @@ fn a_distant_shadow_rule_is_settled() {
         pause(2_000).await;
         let used = Call::check("a", 0).used(process).await;
         expect((used[0].0, used[1].0) == (2, expected), (shadow, used))
+    });
+}
+
+#[test]
+fn settling_what_a_late_shadow_rule_refused_credits_nothing() {
+    sweep(8, async |mut rng| {
+        let count = 1 + rng.index(2);
+        let rule = format!("limit: 1000/day, shadow: true, algorithm: {}", rng.pick(&ALGORITHMS));
+        let world = World::new(
+            1,
+            rng.below(u64::MAX),
+            &rules(&[&rule, "limit: 9000/day, shadow: true, shard_with: r0"][..count]),
+        );
+        world.send(0, &Call::check("a", 950)).await;
+        world.cluster.commit_ms.store(25, Relaxed);
+        // Under an id, the refusal waits for its commit.
+        for id in [None, Some(1)] {
+            let call = Call { id, ..Call::check("a", 400).hurried() };
+            let reserved = call.reserve(&world.processes[rng.index(6)]).await.expect("an answer");
+            expect(reserved.answer.degraded == (id.is_some() || count > 1), id)?;
+            let reservation = reserved.reservation.expect("it is admitted");
+            let settled =
+                world.processes[1].settle(&reservation, Settlement::new(Some(100), &[]), None).await;
+            expect(settled.expect("an answer") || id.is_some(), "not settled")?;
+        }
+        pause(1_000).await;
+        let used = Call::check("a", 0).used(&world.processes[2]).await[0].0;
+        expect(used == 950, (rule, used))
     });
 }

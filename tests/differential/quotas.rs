@@ -196,31 +196,6 @@ fn a_shadow_slot_is_renewed_but_its_loss_fails_no_renewal() {
 }
 
 #[test]
-fn settling_what_a_late_shadow_rule_refused_credits_nothing() {
-    sweep(8, async |mut rng| {
-        let count = 1 + rng.index(2);
-        let rule = format!("limit: 1000/day, shadow: true, algorithm: {}", rng.pick(&ALGORITHMS));
-        let world = World::new(
-            1,
-            rng.below(u64::MAX),
-            &rules(&[&rule, "limit: 9000/day, shadow: true, shard_with: r0"][..count]),
-        );
-        world.send(0, &Call::check("a", 950)).await;
-        world.cluster.commit_ms.store(25, std::sync::atomic::Ordering::Relaxed);
-        // Under an id, the refusal waits for its commit.
-        for id in [None, Some(1)] {
-            let call = Call { id, ..Call::check("a", 400).hurried() };
-            let reserved = call.reserve(&world.processes[rng.index(6)]).await.expect("an answer");
-            expect(reserved.answer.degraded == (id.is_some() || count > 1), id)?;
-            let is_settled = settle(&world, &reserved.reservation.expect("it is admitted"), 100).await;
-            expect(is_settled || id.is_some(), "not settled")?;
-        }
-        let used = used(&world).await;
-        expect(used == 950, (rule, used))
-    });
-}
-
-#[test]
 fn a_report_or_refund_that_names_a_concurrency_rule_is_invalid() {
     everywhere(&["concurrency: 1"], async |world| {
         for usage in [Usage::Report, Usage::Refund] {
