@@ -213,14 +213,25 @@ fn a_hurried_check_does_not_wait_for_its_id_to_be_registered() {
     simulate(async {
         let world = World::new(1, 1, &rules(&["limit: 100/day, on_unavailable: deny"]));
         world.cluster.commit_ms.store(9, Relaxed);
-        let mut admitted = 0;
+        // The checks fall between the shards' periodic entries.
+        pause(75).await;
         for id in 0..60_u8 {
-            pause(50).await;
             let call = Call { id: Some(id.into()), ..Call::check("a", 1).hurried() };
-            admitted += u32::from(world.send(usize::from(id % 6), &call).await.is_allowed());
+            let (answer, ()) = tokio::join!(world.send(usize::from(id % 6), &call), pause(100));
+            assert!(answer.is_allowed(), "{id}");
         }
-        // The others follow an entry on their own shard, such as that registration.
-        assert!(admitted >= 48, "{admitted}");
+    });
+}
+
+#[test]
+fn a_check_with_an_id_takes_about_one_log_entry() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 1000/day"]));
+        for id in 0..250_u8 {
+            world.send(usize::from(id % 6), &Call { id: Some(id.into()), ..Call::check("a", 1) }).await;
+        }
+        let entries = world.cluster.entries.load(Relaxed);
+        assert!((250..320).contains(&entries), "{entries}");
     });
 }
 
@@ -235,9 +246,10 @@ fn a_hurried_check_cannot_reuse_an_id() {
                 .await
                 .is_ok()
         };
-        let together = tokio::join!(send("a", process), send("b", process));
-        let later = (send("c", rng.index(6)).await, send("a", rng.index(6)).await);
-        expect((together, later) == ((true, false), (false, true)), (together, later))
+        let together = tokio::join!(send("a", process), send("b", 3 + rng.index(3)));
+        let winner = if together.0 { "a" } else { "b" };
+        let later = (send("c", rng.index(6)).await, send(winner, rng.index(6)).await);
+        expect(together.0 != together.1 && later == (false, true), (together, later))
     });
 }
 
@@ -258,8 +270,7 @@ fn the_winner_of_a_race_for_an_id_can_retry() {
             send("a", 2, 4).await
         });
         pause(100).await;
-        // At the same moment, one can win the registration and the other the counter. Then neither stays registered.
-        let is_reusable = gap_ms > 0 && send("c", 1, 5).await;
+        let is_reusable = send("c", 1, 5).await;
         let retried = (send("a", 1, 5).await, send("a", 2, 5).await);
         expect(
             together.0 != together.1 && retried == together && !is_reusable,

@@ -1,6 +1,6 @@
 //! The leader of one shard: it answers what it can from memory, and puts the rest into one log entry at a time.
 //!
-//! Invariant: a command is answered before a commit only if it changes nothing, or under this
+//! Invariant: a command is answered before a commit only if it changes nothing, registers a request id, or is under this
 //! leader's own standing lease. Whenever uncommitted usage may be lost, the leader takes a new
 //! holder id, so its next entry is a takeover.
 //!
@@ -13,6 +13,7 @@ mod defer;
 mod entries;
 mod lockouts;
 mod prediction;
+mod registrations;
 mod reports;
 mod retry;
 mod urgent;
@@ -32,6 +33,8 @@ use leasehold_shard::{
 
 use self::busy::BusyCounters;
 use self::lockouts::PendingLockouts;
+use self::registrations::Registrations;
+pub(crate) use self::registrations::is_registration;
 use crate::merge::{BATCH_COMMANDS_MAX, COMMANDS_WAITING_MAX};
 use crate::preview::Query;
 use crate::time::nanos;
@@ -104,6 +107,7 @@ pub struct Leader<T> {
     /// Whether the last entry took [`SLOW_COMMIT`].
     is_slow: bool,
     lockouts: PendingLockouts,
+    registrations: Registrations,
     recalls: Recalls,
     /// The usage streams to and from the shard's peers.
     streams: Streams,
@@ -161,6 +165,7 @@ impl<T> Leader<T> {
             wants_flush: false,
             is_slow: false,
             lockouts: PendingLockouts::default(),
+            registrations: Registrations::default(),
             recalls: Recalls::default(),
             streams: Streams::default(),
             topology: None,
@@ -219,6 +224,9 @@ impl<T> Leader<T> {
             return None;
         }
         let reply = match (reply, command) {
+            (None, Command::Acquire(acquire)) if is_registration(limits, acquire) => {
+                self.register(replica, limits, acquire)
+            }
             (reply, _) if !supports_recalls(replica) => reply,
             (None, Command::Acquire(acquire))
                 if may_wait_for_regions(limits, acquire) || shard.has_leases_of(acquire) =>
@@ -259,6 +267,9 @@ impl<T> Leader<T> {
         self.lockouts.review(&mut batch);
         let is_ordered =
             batch.commands.iter().any(|command| matches!(command, Command::Refund(_) | Command::Reset(_)));
+        if is_ordered {
+            self.registrations.withdraw(&batch.settled);
+        }
         let mut replies = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
             let mut reply = if is_ordered { None } else { self.answer(replica, &batch.limits, command) };
@@ -354,7 +365,7 @@ impl<T> Leader<T> {
     pub fn close(&mut self, replica: Replica<'_>) -> bool {
         self.follow_replica(replica);
         self.closed_until = replica.at.after(CLOSED_FOR);
-        !self.lease_renewed
+        !self.is_ahead_of_log()
             && !self.holds_standing_lease(replica.shard)
             && self.in_flight.as_ref().is_none_or(|(entry, _)| entry.holder.is_none())
     }
@@ -362,9 +373,9 @@ impl<T> Leader<T> {
     /// Whether to poll now.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        let has_unscheduled_reports = !self.waiting.is_empty() && self.reports_due.is_none();
-        self.needs_entry()
-            || (self.in_flight.is_none() && (has_unscheduled_reports || self.streams.has_new_input()))
+        let is_unscheduled =
+            (!self.waiting.is_empty() && self.reports_due.is_none()) || self.registrations.is_unscheduled();
+        self.needs_entry() || (self.in_flight.is_none() && (is_unscheduled || self.streams.has_new_input()))
     }
 
     fn needs_entry(&self) -> bool {
@@ -404,6 +415,7 @@ impl<T> Leader<T> {
     pub fn applied(&mut self, shard: &Shard, level: u32, mut replies: Vec<Reply>, took: Nanos) {
         let Some((entry, waiters)) = self.in_flight.take() else { return };
         self.uncommitted.applied();
+        self.registrations.end_entry();
         self.transfers.applied();
         self.lockouts.expire(entry.at);
         self.should_retry = true;
@@ -449,6 +461,7 @@ impl<T> Leader<T> {
             self.abandon_standing_lease();
         }
         self.uncommitted.applied();
+        self.registrations.end_entry();
         self.transfers.failed(entry.at);
         waiters.into_iter().for_each(|waiter| self.finish(waiter.ticket, Err(error)));
     }
@@ -520,7 +533,7 @@ impl<T> Leader<T> {
             (self.term, self.recent_checks) = (replica.term, [None; 2]);
             (self.closed_until, self.delayed_until) = (Stamp::ZERO, Stamp::ZERO);
             self.transfers.clear();
-            self.streams = Streams::default();
+            (self.streams, self.registrations) = Default::default();
             self.abandon_standing_lease();
         }
         self.follow_refill(replica.shard);
@@ -540,6 +553,11 @@ impl<T> Leader<T> {
 
     const fn note_check(&mut self, at: Stamp) {
         self.recent_checks = [self.recent_checks[1], Some(at)];
+    }
+
+    /// Whether it may have given answers that are not committed.
+    fn is_ahead_of_log(&self) -> bool {
+        self.lease_renewed || !self.registrations.is_empty()
     }
 
     fn holds_standing_lease(&self, shard: &Shard) -> bool {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use leasehold_shard::Command;
 
+use crate::leader::is_registration;
 use crate::preview::is_query;
 use crate::{Request, late};
 
@@ -26,7 +27,7 @@ pub(super) enum Kind {
     Urgent,
     /// With the leader's next round of reports.
     Unhurried,
-    /// At once, without changing anything. These are sent last, so that they see the commands that are sent with them.
+    /// At once, without changing a counter. These are sent last, so that they see the commands that are sent with them.
     Preview,
 }
 
@@ -41,6 +42,7 @@ impl Kind {
         };
         let kind = |command: &Command| match command {
             _ if is_query(command) => Self::Preview,
+            Command::Acquire(acquire) if is_registration(&batch.limits, acquire) => Self::Preview,
             _ if late::is_urgent(&batch.limits) => Self::Urgent,
             _ if late::is_unhurried(&batch.limits) => Self::Unhurried,
             // An acquire that `fits_allowances` may be answered under the standing lease.

@@ -28,13 +28,18 @@ impl<T> Leader<T> {
         let due = match () {
             () if self.in_flight.is_some() => return Next::Idle,
             () if self.commands_waiting >= BATCH_COMMANDS_MAX
-                || (self.lease_renewed && at < self.closed_until) =>
+                || (self.is_ahead_of_log() && at < self.closed_until) =>
             {
                 at
             }
             () if self.needs_entry() => self.delayed_until,
             () => {
-                match [flush, self.schedule_reports(at), self.streams.entry_due()].into_iter().flatten().min()
+                let registrations =
+                    self.registrations.schedule(next_round(at.after(FLUSH_GAP_MIN), round, FLUSH_INTERVAL));
+                match [flush, registrations, self.schedule_reports(at), self.streams.entry_due()]
+                    .into_iter()
+                    .flatten()
+                    .min()
                 {
                     Some(due) => due,
                     None => return Next::Idle,
@@ -63,7 +68,7 @@ impl<T> Leader<T> {
         if !std::mem::take(&mut self.wants_tick)
             && exchange.is_empty()
             && waiters.is_empty()
-            && !self.lease_renewed
+            && !self.is_ahead_of_log()
             && !self.transfers.has_credits()
         {
             return self.streams.entry_due().map_or(Next::Idle, Next::At);
@@ -78,6 +83,7 @@ impl<T> Leader<T> {
         let keeps_rate = RefillLease::has_same_rate(current, refill.or(current))
             && !current.into_iter().chain(refill).any(|lease| lease.has_expired(at));
         self.transfers.start_entry(&mut batch, at, keeps_rate);
+        self.registrations.start_entry(&mut batch);
         let renew = replica.level >= FeatureLevels::WRITE_BEHIND
             && keeps_rate
             && at >= self.closed_until

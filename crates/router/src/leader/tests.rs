@@ -3,6 +3,7 @@
 mod lockouts;
 mod long_limits;
 mod queries;
+mod registrations;
 mod retry;
 
 use leasehold_limit::{Algorithm, CommitMode, Limit, TokenRequest, Window};

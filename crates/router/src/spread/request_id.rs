@@ -4,16 +4,12 @@
 //! request, on a shard that the id itself selects. Invariant: no limit depends on the registration. If that shard does not answer,
 //! the request goes on, and each of its own shards still checks the digest.
 
-use std::future::pending;
-use std::iter;
-use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{FutureExt as _, join, select};
 use leasehold_control::Control;
 use leasehold_limit::Operation;
 use leasehold_limit::late::{GRACE, WhenLate};
-use leasehold_model::{Key, NodeId, RequestId, ShardId};
+use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Reset, Settled};
 
 use super::Routing;
@@ -114,40 +110,28 @@ impl<H: Host> Router<H> {
         let (host, Routing { arrived, deadline, .. }) = (self.host(), routing);
         let (shard, id, timeout) = (registration.shard, registration.id, deadline.since(arrived));
         let mut ticket = self.0.arrival_order.enqueue(batch.commands.iter().flat_map(Command::keys));
-        let same_id =
-            self.0.arrival_order.enqueue(iter::once(Key::from_u128(id.session ^ u128::from(id.seq))));
-        // A short timeout has no room for two commits in turn. A preview finds any registration but a concurrent one.
-        let previewed = (routing.when_late != WhenLate::Unspecified && !same_id.has_to_wait())
-            .then(|| registration.batch.clone());
-        let preview = async {
-            match previewed.as_ref().map(|batch| (&batch.limits, &batch.commands[..])) {
-                Some((limits, [Command::Acquire(acquire)])) => {
-                    self.preview_once(shard, limits, acquire, deadline).await == Ok(REUSED)
-                }
-                Some(_) | None => pending().await,
-            }
-        };
-        let registered = self.register(registration, arrived + timeout / REGISTRATION_TIME_DIVISOR).shared();
-        let (is_reused, _) = select(registered.clone(), pin!(preview)).await.factor_first();
+        let is_reused = self.register(registration, arrived + timeout / REGISTRATION_TIME_DIVISOR).await;
         timeout_at(host, arrived + timeout / TURN_TIME_DIVISOR, ticket.turn()).await;
         drop(ticket);
         if is_reused {
             return Ok(vec![REUSED]);
         }
-        // The caller's next request is to find the registration.
-        let (replies, is_registered_by_other) = join(self.dispatch(batch, routing), registered).await;
-        let replies = replies?;
-        if replies == [REUSED] && !is_registered_by_other {
-            // The id's first request was registered in another region, or not at all. This registration would refuse its
-            // retries. A reset of nothing carries the acknowledgement that drops it.
-            let settled = vec![Settled { session: id.session, below: id.seq.saturating_add(1) }];
-            let nothing = super::single_command_batch(Vec::new(), Command::Reset(Reset { keys: Vec::new() }));
-            let (call, now) = (self.shard_call(shard, Batch { settled, ..nothing }), self.host().now());
-            let withdraw = async move { call.reply(deadline + GRACE).await };
-            let until = now + deadline.since(now) / REGISTRATION_TIME_DIVISOR;
-            timeout_at(self.host(), until, Uncancellable::new(self.host(), Box::pin(withdraw))).await;
+        let replies = self.dispatch(batch, routing).await?;
+        if replies == [REUSED] {
+            // The id's first request was registered in another region, or not at all. This registration would refuse its retries.
+            self.withdraw(shard, id, deadline).await;
         }
         Ok(replies)
+    }
+
+    /// A reset of nothing carries the acknowledgement that drops a registration.
+    async fn withdraw(&self, shard: ShardId, id: RequestId, deadline: Time) {
+        let settled = vec![Settled { session: id.session, below: id.seq.saturating_add(1) }];
+        let nothing = super::single_command_batch(Vec::new(), Command::Reset(Reset { keys: Vec::new() }));
+        let (call, now) = (self.shard_call(shard, Batch { settled, ..nothing }), self.host().now());
+        let withdraw = async move { call.reply(deadline + GRACE).await };
+        let until = now + deadline.since(now) / REGISTRATION_TIME_DIVISOR;
+        timeout_at(self.host(), until, Uncancellable::new(self.host(), Box::pin(withdraw))).await;
     }
 
     /// Sends a registration, and returns whether another request is known by `wait_until` to hold the id.
@@ -183,6 +167,7 @@ impl<H: Host> Router<H> {
         let id = acquire.id.map(|id| RequestId { session: id.session ^ REGISTRATION_SALT, ..id })?;
         let shard = registration_shard(&self.host().control(), self.host().node(), id)?;
         let mut limits = vec![spec.clone()];
+        late::mark(&mut limits, WhenLate::Unspecified);
         let mut registration = Acquire { id: Some(id), remember_denial: true, demands: Vec::new() };
         registration.append_digest(&mut limits, Operation::Bind, acquire.digest(&batch.limits));
         Some(Registration {
