@@ -37,7 +37,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     pub(super) async fn put_full_shaper_first(&mut self) -> Option<Ticket<'a>> {
         let first = self.parts.iter().position(Part::has_enforced_shaper)?;
         // A preview takes a round trip, so the first shaper gets one only if it is likely to be full.
-        if self.expects_refusal(first) && self.advance_if_full(first).await {
+        if self.expects_refusal(first) && self.advance_if_full(vec![first]).await {
             return None;
         }
         let mut ticket = self.enqueue(first);
@@ -48,7 +48,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                 self.parts[..=first].rotate_right(1);
                 return Some(ticket);
             }
-            if self.advance_if_full(first).await {
+            if self.advance_if_full(vec![first]).await {
                 return None;
             }
         }
@@ -60,21 +60,17 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     pub(super) async fn preview_after_shadow_shaper(&mut self, shaper: usize) {
         let later =
             (shaper + 1..self.parts.len()).filter(|&index| charges(&self.parts[index]).next().is_some());
-        let worst = self.worst_outlook(later.collect());
-        let worst = timeout_at(self.router.host(), self.quarter_of_time_left(), worst).await;
-        if let Some((Outlook::Refuses, index)) = worst.flatten() {
-            self.parts[..=index].rotate_right(1);
-        }
+        self.advance_if_full(later.collect()).await;
     }
 
-    async fn advance_if_full(&mut self, index: usize) -> bool {
-        let is_full = index > 0
-            && timeout_at(self.router.host(), self.quarter_of_time_left(), self.outlook(index)).await
-                == Some(Outlook::Refuses);
-        if is_full {
-            self.parts[..=index].rotate_right(1);
-        }
-        is_full
+    /// Moves the first of these parts whose preview refuses to the front, and returns whether there is one.
+    async fn advance_if_full(&mut self, mut indexes: Vec<usize>) -> bool {
+        indexes.retain(|&index| index > 0);
+        let worst =
+            timeout_at(self.router.host(), self.quarter_of_time_left(), self.worst_outlook(indexes)).await;
+        let Some((Outlook::Refuses, index)) = worst.flatten() else { return false };
+        self.parts[..=index].rotate_right(1);
+        true
     }
 
     /// A burst would pass its previews together. So a request waits for those in flight: for all under a later shaper, and under the first
