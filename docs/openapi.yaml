@@ -313,7 +313,7 @@ components:
               rules_version: { type: integer }
               unknown_domain: { type: boolean }
     Settled:
-      description: False if it was settled before or has expired.
+      description: False if it was settled before or has expired. Always true if it charged no rule.
       content:
         application/json:
           schema: { type: object, required: [settled], properties: { settled: { type: boolean } } }

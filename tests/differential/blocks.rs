@@ -110,3 +110,14 @@ fn a_cost_that_fits_after_a_lower_override_has_a_retry_time() {
         }
     });
 }
+
+#[test]
+fn the_costs_of_two_counters_under_one_override_are_not_summed() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 100/day"]));
+        world.set_override_for("10.0.0.0/8", "10/day", Some(60));
+        let call = Call { second: Some(("10.0.0.2", 60)), ..Call::check("10.0.0.1", 60) };
+        let retry = world.send(0, &call).await.retry_after();
+        assert!(matches!(retry, Some(RetryAfter::In(wait)) if wait.secs_ceil() == 61), "{retry:?}");
+    });
+}

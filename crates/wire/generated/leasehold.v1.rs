@@ -4397,7 +4397,7 @@ pub struct SettleRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SettleResponse {
-    /// False if it was settled before, or has expired.
+    /// False if it was settled before, or has expired. Always true if it charged no rule.
     #[prost(bool, tag = "1")]
     pub settled: bool,
 }

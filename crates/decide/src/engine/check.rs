@@ -3,12 +3,13 @@
 //! Invariant: a check that need not wait is decided before [`Engine::begin`] returns. Everything that waits is in one
 //! boxed future, so callers' futures stay small.
 
+use std::iter::repeat;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_limit::Decision;
-use leasehold_limit::check::{Answer, Outcome, Request, RuleAnswer, Verdict};
+use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
 use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Nanos};
 use tokio::time::{Instant, timeout_at};
@@ -299,7 +300,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return Err(overloaded("the usage may not have been recorded; retry with the same request_id"));
         }
         let mut answer = plan.into_answer();
-        self.show_ends_of_restrictions(planner.request, &mut answer);
+        self.show_ends_of_restrictions(planner, &mut answer);
         let is_uncounted =
             || answer.matched().any(|one| one.outcome == Outcome::Unavailable && !one.rule.shadow);
         match status {
@@ -309,25 +310,15 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     /// Corrects the retry time of each refusal by an override that expires.
-    fn show_ends_of_restrictions(&self, request: &Request<'_>, answer: &mut Answer) {
-        if answer.matched().filter_map(RuleAnswer::decision).all(|decision| decision.allowed) {
-            return;
-        }
-        let is_restricted = |one: &&RuleAnswer| one.rule.restriction(&one.limit).is_some();
-        let descriptors = answer.descriptors.iter().zip(&request.descriptors);
-        let costs: Vec<_> = descriptors
-            .flat_map(|(answer, sent)| {
-                answer.matched.iter().filter(is_restricted).map(|one| (Arc::clone(&one.limit), sent.cost))
-            })
-            .collect();
-        for one in answer.descriptors.iter_mut().flat_map(|descriptor| &mut descriptor.matched) {
+    fn show_ends_of_restrictions(&self, planner: &Planner<'_>, answer: &mut Answer) {
+        let descriptors = answer.descriptors.iter_mut().zip(&planner.request.descriptors);
+        for (one, sent) in descriptors.flat_map(|(answer, sent)| answer.matched.iter_mut().zip(repeat(sent)))
+        {
             if let Outcome::Decided(decision) = &mut one.outcome
                 && !decision.allowed
                 && let Some(restriction) = one.rule.restriction(&one.limit)
             {
-                // Descriptors of one counter are decided by their sum.
-                let same = costs.iter().filter(|(limit, _)| Arc::ptr_eq(limit, &one.limit));
-                let cost = same.map(|&(_, cost)| cost).fold(0, u64::saturating_add);
+                let cost = || planner.cost_on_counter(sent, &one.rule);
                 let end = Duration::from_millis(restriction.end_ms());
                 let left = end.saturating_sub(Duration::from_nanos(self.host.wall().0));
                 restriction.shorten_waits(decision, cost, nanos(left.saturating_add(OVERRIDE_REMOVAL)));

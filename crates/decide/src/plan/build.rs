@@ -3,7 +3,6 @@
 //! Envoy sends a cost for the whole request (`Hits::OfRequest`), for one descriptor (`OfDescriptor`), or as a refund
 //! (`Negative`). Of a counter's regional copies, the *home* one is in the region that its key selects.
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use leasehold_limit::check::{Answer, Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
@@ -56,6 +55,15 @@ impl Planner<'_> {
         (!local.demands.is_empty()).then_some(local)
     }
 
+    /// The sum of the costs on the counter that `descriptor` has under `rule`.
+    pub(crate) fn cost_on_counter(&self, descriptor: &Descriptor<'_>, rule: &Arc<Rule>) -> u64 {
+        let key_of =
+            |descriptor| self.matching(descriptor).iter().find(|one| Arc::ptr_eq(&one.rule, rule))?.key;
+        let key = key_of(descriptor);
+        let sharing = self.request.descriptors.iter().filter(|other| key_of(other) == key);
+        sharing.map(|other| other.cost).fold(0, u64::saturating_add)
+    }
+
     fn plan_by(&self, copy_choice: CopyChoice) -> Result<Plan, CheckError> {
         let descriptors = &self.request.descriptors;
         let mut matches: InlineVec<_> =
@@ -94,7 +102,7 @@ impl Planner<'_> {
                     .options
                     .reservation_nonce
                     .filter(|_| sent.cost > 0 && (is_concurrency || !self.options.reserves_only_slots));
-                let hold = nonce.and_then(|nonce| NonZeroU64::new(hold_number(nonce, descriptor)));
+                let hold = nonce.map(|nonce| hold_number(nonce, descriptor));
                 // Only a reservation can release a concurrency slot, so nothing else takes one.
                 let cost = if is_concurrency { hold.is_some().into() } else { sent.cost };
                 let position = AnswerPosition { descriptor, match_index: answers.len(), cost, hold };

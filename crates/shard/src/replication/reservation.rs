@@ -6,6 +6,7 @@
 //! Invariant: a settlement removes its hold, so it applies once. It credits only what the counter still has of its own charge.
 
 use std::mem::discriminant;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use leasehold_limit::{Algorithm, CommitMode, Consistency, Decision, Limit, Operation, RegionCopy, State};
@@ -22,10 +23,11 @@ const CREDITS_MAX: u64 = 128;
 /// The lowest bits of a key's high half, which a hold shares with its counter.
 const SHARED_BITS: u32 = 16;
 
-/// The number that derives the [keys](hold_key) of one descriptor's holds, from a random `nonce`. It is never 0.
+/// The number that derives the [keys](hold_key) of one descriptor's holds, from a random `nonce`.
 #[must_use]
-pub const fn hold_number(nonce: u64, descriptor: usize) -> u64 {
-    ((nonce ^ ((descriptor as u64) << 1)) | 1) << SHARED_BITS
+pub fn hold_number(nonce: u64, descriptor: usize) -> NonZeroU64 {
+    const LOWEST_BIT: NonZeroU64 = NonZeroU64::new(1 << SHARED_BITS).unwrap();
+    LOWEST_BIT | ((nonce ^ ((descriptor as u64) << 1)) << SHARED_BITS)
 }
 
 /// The key of a hold on `counter`. It is on the same shard.

@@ -37,13 +37,17 @@ impl Restriction {
     }
 
     /// Corrects the waits of the refusal of `cost`, given the time `left` until the next limit applies.
-    pub fn shorten_waits(&self, decision: &mut Decision, cost: u64, left: Nanos) {
+    pub fn shorten_waits(&self, decision: &mut Decision, cost: impl FnOnce() -> u64, left: Nanos) {
         match decision.retry_after {
             Some(RetryAfter::Never) if self.limit.cap() == 0 => {
                 decision.retry_after = Some(RetryAfter::In(left));
                 (decision.reset_after, decision.next_unit_after) = (left, left);
             }
-            Some(RetryAfter::Never) if (self.limit.cap()..=self.next.cap()).contains(&cost) => {
+            Some(RetryAfter::Never) => {
+                let cost = cost();
+                if !(self.limit.cap()..=self.next.cap()).contains(&cost) {
+                    return;
+                }
                 let used = self.limit.cap().saturating_sub(decision.remaining);
                 let wait = if used <= self.next.cap() - cost { left } else { left.max(decision.reset_after) };
                 decision.retry_after = Some(RetryAfter::In(wait));
@@ -52,7 +56,7 @@ impl Restriction {
                 decision.retry_after = Some(RetryAfter::In(self.shorten(wait, left)));
                 decision.next_unit_after = self.shorten(decision.next_unit_after, left);
             }
-            Some(RetryAfter::Never) | None => {}
+            None => {}
         }
     }
 
