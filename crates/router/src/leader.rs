@@ -394,10 +394,11 @@ impl<T> Leader<T> {
         self.uncommitted.queued()
     }
 
-    /// Whether it has a standing lease to renew or close, so that it must be polled when its replica serves again.
+    /// Whether it has a standing lease to renew or close, or registrations to commit. It must then be polled when its
+    /// replica serves again.
     #[must_use]
     pub const fn is_writing_behind(&self) -> bool {
-        self.lease_renewed
+        self.lease_renewed || self.registrations.is_scheduled()
     }
 
     /// The next entry, if one is due. It also builds the [frames](Self::take_frames) that are due.

@@ -27,12 +27,14 @@ pub(super) enum Kind {
     Urgent,
     /// With the leader's next round of reports.
     Unhurried,
-    /// At once, without changing a counter. These are sent last, so that they see the commands that are sent with them.
+    /// At once, unless the leader is of an older release or is handing over.
+    Registration,
+    /// At once, without changing anything. These are sent last, so that they see the commands that are sent with them.
     Preview,
 }
 
 impl Kind {
-    pub(super) const COUNT: usize = 6;
+    pub(super) const COUNT: usize = 7;
 
     pub(super) fn of(request: &Request) -> Self {
         let batch = match request {
@@ -42,7 +44,7 @@ impl Kind {
         };
         let kind = |command: &Command| match command {
             _ if is_query(command) => Self::Preview,
-            Command::Acquire(acquire) if is_registration(&batch.limits, acquire) => Self::Preview,
+            Command::Acquire(acquire) if is_registration(&batch.limits, acquire) => Self::Registration,
             _ if late::is_urgent(&batch.limits) => Self::Urgent,
             _ if late::is_unhurried(&batch.limits) => Self::Unhurried,
             // An acquire that `fits_allowances` may be answered under the standing lease.
@@ -60,7 +62,7 @@ impl Kind {
     pub(super) const fn in_flight_max(self) -> usize {
         match self {
             Self::Urgent | Self::Returned => 256,
-            Self::FromMemory | Self::AfterCommit | Self::Unhurried | Self::Preview => 16,
+            Self::FromMemory | Self::AfterCommit | Self::Unhurried | Self::Registration | Self::Preview => 16,
         }
     }
 
@@ -70,7 +72,9 @@ impl Kind {
             Self::FromMemory | Self::Preview => BATCH_DELAY_MAX,
             Self::Returned => Duration::ZERO,
             Self::Urgent => BATCH_DELAY_MIN,
-            Self::AfterCommit | Self::Unhurried => BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier)),
+            Self::AfterCommit | Self::Unhurried | Self::Registration => {
+                BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier))
+            }
         }
     }
 }

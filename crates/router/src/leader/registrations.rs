@@ -1,7 +1,7 @@
 //! Answers the [registrations](crate::spread) of request ids from memory. They join the shard's next entry, so a request
 //! waits only for the commits of its own counters.
 //!
-//! Invariant: a leader gives an id to one request. A crash loses those that are not committed, and no limit depends on them.
+//! Invariant: no limit depends on a registration. A failover loses those that are not committed.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -29,6 +29,10 @@ pub(crate) fn is_registration(limits: &[LimitSpec], acquire: &Acquire) -> bool {
 }
 
 impl Registrations {
+    pub(super) const fn is_scheduled(&self) -> bool {
+        self.due.is_some()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.queued.is_empty() && self.in_flight.is_empty()
     }
