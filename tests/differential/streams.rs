@@ -7,7 +7,7 @@ use leasehold_client::NodeStream;
 use leasehold_decide::Usage;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{Rng, expect, sweep};
+use crate::{Rng, expect, ratelimit, sweep};
 
 const CALLS: u64 = 600;
 /// A call takes up to 4 ms.
@@ -104,6 +104,24 @@ fn a_reset_connection_makes_no_call_late() {
     sweep(12, async |mut rng| {
         let outcome = run(Fault::Reset, !rng.one_in(3), rng).await;
         expect(outcome.has_counted_all(IN_FLIGHT_MAX), outcome)
+    });
+}
+
+#[test]
+fn a_resent_check_is_not_refused_by_its_own_charge_of_a_small_limit() {
+    sweep(12, async |mut rng| {
+        let hits = ratelimit::file(1_000, "minute")
+            .replace("minute, requests_per_unit: 10 ", "day, requests_per_unit: 1 ");
+        let text = if rng.one_in(2) { hits } else { rules(&["limit: 100/min", "limit: 1/day"]) };
+        let world = World::with_all_addresses(rng.below(u64::MAX), &text);
+        pause(500).await;
+        world.cluster.reply_ms.store(20, Relaxed);
+        let call = Call { second: Some(("b", 1)), ..Call::check("a", 1) };
+        let (answer, ()) = tokio::join!(world.send(0, &call), async {
+            pause(10).await;
+            Fault::Reset.inject(&world, 0).await;
+        });
+        expect(answer.is_allowed() && !answer.degraded, text)
     });
 }
 

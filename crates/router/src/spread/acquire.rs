@@ -68,7 +68,9 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     ) -> Self {
         let mut parts = split_acquire(&batch.limits, acquire, shards);
         let id_chosen_by = IdChosenBy::of(acquire.id, &batch.settled);
+        // Hits are never rolled back, and a part with a digest always commits.
         let carries_digest = id_chosen_by != IdChosenBy::Node
+            && !(late::only_counts_hits(&batch.limits, acquire) && router.supports_queries())
             && (parts.len() > 1 || acquire.is_part(&batch.limits))
             && router.supports_request_binding();
         if carries_digest || id_chosen_by != IdChosenBy::Caller {

@@ -7,10 +7,12 @@
 use std::time::Duration;
 
 use leasehold_control::Control;
-use leasehold_limit::Operation;
 use leasehold_limit::late::{GRACE, WhenLate};
+use leasehold_limit::{CommitMode, Operation};
 use leasehold_model::{NodeId, RequestId, ShardId};
-use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Reset, Settled};
+use leasehold_shard::{
+    Acquire, Batch, Command, LimitSpec, ROUTED_REFUND_SALT, Refusal, Reply, Reset, Settled,
+};
 
 use super::Routing;
 use crate::time::timeout_at;
@@ -21,6 +23,8 @@ use crate::{Host, RequestError, Router, Time, late};
 const REGISTRATION_TIME_DIVISOR: u32 = 4;
 /// The same with the wait for earlier requests. That ends later, so that those whose registrations time out still go first.
 const TURN_TIME_DIVISOR: u32 = 3;
+/// A limit can afford a second charge of one part in this many.
+const SECOND_CHARGE_DIVISOR: u64 = 100;
 /// Keeps a registration apart from its request on a shard that has both.
 const REGISTRATION_SALT: u128 = u128::from_be_bytes(*b"claim-of-request");
 
@@ -76,27 +80,45 @@ pub(super) fn choose_ids_and_denial_caching(batch: &mut Batch, random: impl Fn()
     }
 }
 
-/// Drops a sidecar's id from a check that may be answered from memory or has a short timeout, so that
-/// each part gets its own. One id for all would have to be revoked by a rollback, so its denials too would wait for a commit.
+/// Drops a sidecar's id from a check that may be answered from memory, even in part, or has a short timeout, so that each part
+/// gets its own. One id for all would have to be revoked by a rollback, so every part and its denials would wait for a commit.
 /// Returns whether the check is now this node's own to roll back.
 pub(super) fn drop_sidecar_id(batch: &mut Batch, timeout: Duration) -> bool {
-    let is_hurried_check = late::may_be_late(&batch.limits, timeout)
-        && batch.limits.iter().all(|spec| {
-            matches!(
-                spec.limit.operation(),
-                Operation::Check | Operation::CheckWithin(_) | Operation::Overdraw | Operation::Count
-            )
-        });
+    let is_hurried = late::may_be_late(&batch.limits, timeout);
+    let is_check = batch.limits.iter().all(|spec| {
+        matches!(
+            spec.limit.operation(),
+            Operation::Check | Operation::CheckWithin(_) | Operation::Overdraw | Operation::Count
+        )
+    });
     let mut is_own = false;
     for command in &mut batch.commands {
         if let Command::Acquire(acquire) = command
-            && (acquire.fits_allowances(&batch.limits) || (is_hurried_check && !acquire.remember_denial))
+            && (acquire.fits_allowances(&batch.limits)
+                || (is_check
+                    && !acquire.remember_denial
+                    && (is_hurried || partly_writes_behind(&batch.limits, acquire))))
         {
             acquire.id = None;
             is_own = true;
         }
     }
     is_own
+}
+
+/// Whether some demand needs no commit, and the others can afford the second charge of a resent check.
+fn partly_writes_behind(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+    let mut costs = acquire
+        .demands
+        .iter()
+        .filter_map(|demand| Some((demand.ask.max, &demand.spec(limits)?.limit)))
+        .filter(|&(cost, _)| cost > 0);
+    costs.clone().any(|(cost, limit)| limit.fits_allowance(cost))
+        && costs.all(|(cost, limit)| {
+            limit.fits_allowance(cost)
+                || (limit.commit_mode() == CommitMode::WriteBehind
+                    && cost <= limit.cap() / SECOND_CHARGE_DIVISOR)
+        })
 }
 
 impl<H: Host> Router<H> {
