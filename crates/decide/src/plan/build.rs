@@ -337,6 +337,7 @@ pub(super) fn overdraft_max(limit: &Limit) -> u64 {
 /// Requires a known domain. Otherwise callers could create any number of tenants, each with its own key quota.
 fn overridden(book: &RuleBook, domain: &str, descriptor: &Descriptor<'_>, limit: &Limit) -> Vec<Matched> {
     let mut post_paid = book.matching(domain, &descriptor.attributes).unwrap_or_default();
+    let replaces_exact = post_paid.iter().any(|matched| matched.rule.is_exact());
     post_paid.retain(|matched| matched.rule.post_paid());
     if !post_paid.is_empty() {
         // If several post-paid rules match, the sent limit is meant for those with the same period.
@@ -358,6 +359,8 @@ fn overridden(book: &RuleBook, domain: &str, descriptor: &Descriptor<'_>, limit:
         key.push(Some(attribute.value));
     }
     let limit = Arc::new(limit.clone());
-    let rule = Rule { options: domain.override_options(), ..domain.bare_rule(keys, Arc::clone(&limit)) };
+    // Under `caller_limit`, its `lease: never` leaves write-behind on.
+    let options = domain.override_options().with_caller_limit(!replaces_exact);
+    let rule = Rule { options, ..domain.bare_rule(keys, Arc::clone(&limit)) };
     vec![Matched { rule: Arc::new(rule), limit, escrow: None, key: Some(key.finish()) }]
 }

@@ -65,6 +65,15 @@ pub(super) enum Lookup {
     Tree(Arc<Tree>),
 }
 
+impl RuleOptions {
+    /// Sets [`Rule::caller_limit`].
+    #[must_use]
+    pub const fn with_caller_limit(mut self, caller_limit: bool) -> Self {
+        self.quota.caller_limit = caller_limit;
+        self
+    }
+}
+
 impl Rule {
     /// How regions decide this rule under `limit`, its own or an override. `None`: each region counts separately.
     #[must_use]
