@@ -8,6 +8,7 @@ mod busy;
 mod cases;
 mod claims;
 mod cluster;
+mod commits;
 mod concurrent;
 mod cost;
 mod denials;

@@ -1,5 +1,8 @@
 //! A caller whose costs vary widely, such as a language model's tokens, gets a standalone node's verdicts and retry times.
 
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::future::join_all;
 use leasehold_limit::RetryAfter;
 use leasehold_limit::check::Answer;
 
@@ -72,5 +75,58 @@ fn a_long_retry_time_does_not_count_leased_tokens_as_used() {
             expected > 0 && retry_ms(&got).abs_diff(expected) <= 500,
             (rule, place, call.id, expected, describe(&got)),
         )
+    });
+}
+
+#[test]
+fn a_lone_caller_with_large_costs_passes_after_its_retry_time() {
+    sweep(24, async |mut rng| {
+        let (limit, unit) =
+            rng.pick(&[("1000/s", 100), ("100/s", 10), ("5000/s", 300), ("60k/min, burst: 4000", 200)]);
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[&format!("limit: {limit}")]));
+        let places = rng.pick(&[&[0][..], &[0, 1], &[3, 4, 5]]);
+        for nth in 0..80 {
+            let call = Call::check("a", unit * rng.pick(&[1, 1, 2, 4]));
+            let first = world.send(rng.pick(places), &call).await;
+            if !first.is_allowed() {
+                pause(retry_ms(&first)).await;
+                let retry = world.send(rng.pick(places), &call).await;
+                expect(retry.is_allowed(), (limit, places, nth, describe(&first), describe(&retry)))?;
+            }
+            pause(60).await;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn large_costs_that_time_out_on_a_slow_disk_get_leases() {
+    sweep(6, async |mut rng| {
+        let world = World::new(1, rng.below(u64::MAX), &rules(&["limit: 100k/s, on_unavailable: deny"]));
+        world.cluster.commit_ms.store(15, Relaxed);
+        let mut admitted = 0;
+        for _ in 0..100 {
+            admitted += u32::from(world.send(0, &Call::check("a", 2_500).hurried()).await.is_allowed());
+            pause(50).await;
+        }
+        expect(admitted >= 85, admitted)
+    });
+}
+
+#[test]
+fn a_flood_leaves_a_share_to_a_sidecar_with_larger_costs() {
+    sweep(12, async |mut rng| {
+        let (world, cost) =
+            (World::new(1, rng.below(u64::MAX), &rules(&["limit: 200/s"])), rng.pick(&[2, 5]));
+        let send = async |at_ms, process, cost| {
+            pause(at_ms).await;
+            world.send(process, &Call::check("a", cost)).await.is_allowed()
+        };
+        let (_, quiet) = tokio::join!(
+            join_all((0..4_000).map(|nth| send(2 * nth, 0, 1))),
+            join_all((20..80).map(|nth| send(100 * nth, 1, cost)))
+        );
+        let admitted = quiet.into_iter().filter(|&is_allowed| is_allowed).count();
+        expect(admitted >= 36, (cost, admitted))
     });
 }

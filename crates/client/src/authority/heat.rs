@@ -11,33 +11,39 @@ use leasehold_model::{BootTime, Key};
 
 /// Keys that share a slot displace each other. They are keyed hashes, so an attacker cannot force a collision.
 const SLOTS: usize = 1 << 14;
-/// The low bits of a slot count requests. The others identify the key and the window.
+/// The lowest bits of a slot count requests.
 const COUNT_MASK: u32 = 0b1111;
+/// The next ones have the eighth of the window in which the first came.
+const START_MASK: u32 = 0b111_0000;
+/// The others identify the key and the window.
+const TAG_MASK: u32 = !(START_MASK | COUNT_MASK);
 
 /// A key is hot from this many requests in one window on.
 #[derive(Clone, Copy, Debug)]
 struct Threshold {
     requests: u32,
+    /// The same within two consecutive eighths of the window. A page load's burst is over before a lease could serve it.
+    in_burst: u32,
     /// A window is 2 to this power nanoseconds.
     window_bits: u32,
 }
 
 impl Threshold {
     /// Four requests in a quarter of a second. At a lower rate, a lease would be returned before it served two.
-    const WRITE_BEHIND: Self = Self { requests: 4, window_bits: 28 };
-    /// Twelve in that time, under a slow limit whose allowance covers several requests. Its leases are small and
-    /// short-lived, and their commits cost more than answers from the owner's memory.
-    const SLOW: Self = Self { requests: 12, window_bits: 28 };
+    const WRITE_BEHIND: Self = Self { requests: 4, in_burst: 4, window_bits: 28 };
+    /// If the allowance covers several requests. A short-lived lease's commits cost more than answers from the owner's memory.
+    const FROM_MEMORY: Self = Self { requests: 6, in_burst: 12, ..Self::WRITE_BEHIND };
+    /// The same under a slow limit, whose leases are small.
+    const SLOW: Self = Self { requests: 12, ..Self::FROM_MEMORY };
     /// Two in half a second. Each request without a lease costs a commit, so even a short lease saves work.
-    const WRITE_THROUGH: Self = Self { requests: 2, window_bits: 29 };
+    const WRITE_THROUGH: Self = Self { requests: 2, in_burst: 2, window_bits: 29 };
 
     fn of(limit: &Limit, cost: u64) -> Self {
-        if limit.fits_allowance(cost.saturating_mul(2)) && RefillSpeed::of(limit) == RefillSpeed::Slow {
-            Self::SLOW
-        } else if limit.fits_allowance(1) {
-            Self::WRITE_BEHIND
-        } else {
-            Self::WRITE_THROUGH
+        match limit.fits_allowance(cost.saturating_mul(2)) {
+            true if RefillSpeed::of(limit) == RefillSpeed::Slow => Self::SLOW,
+            true => Self::FROM_MEMORY,
+            false if limit.fits_allowance(1) => Self::WRITE_BEHIND,
+            false => Self::WRITE_THROUGH,
         }
     }
 }
@@ -59,24 +65,26 @@ impl HotKeyDetector {
 
     /// Whether a key that writes behind has had more requests in this window than a slot can count.
     pub(super) fn is_very_hot(&self, key: Key, now: BootTime) -> bool {
-        let (slot, tag) = self.slot(key, Threshold::WRITE_BEHIND, now);
-        slot.load(Relaxed) == tag | COUNT_MASK
+        let (slot, empty) = self.slot(key, Threshold::WRITE_BEHIND, now);
+        slot.load(Relaxed) & !START_MASK == (empty & TAG_MASK) | COUNT_MASK
     }
 
     fn count(&self, key: Key, threshold: Threshold, now: BootTime) -> bool {
-        let (slot, tag) = self.slot(key, threshold, now);
-        let before = Some(slot.load(Relaxed)).filter(|held| held & !COUNT_MASK == tag);
-        let count = (before.map_or(0, |held| held & COUNT_MASK) + 1).min(COUNT_MASK);
-        slot.store(tag | count, Relaxed);
-        count >= threshold.requests
+        let (slot, empty) = self.slot(key, threshold, now);
+        let before =
+            Some(slot.load(Relaxed)).filter(|held| held & TAG_MASK == empty & TAG_MASK).unwrap_or(empty);
+        let count = ((before & COUNT_MASK) + 1).min(COUNT_MASK);
+        slot.store((before & !COUNT_MASK) | count, Relaxed);
+        let eighths = (empty & START_MASK).saturating_sub(before & START_MASK) >> COUNT_MASK.count_ones();
+        count >= if eighths < 2 { threshold.in_burst } else { threshold.requests }
     }
 
-    /// A key's slot, and the bits that identify the key and the current window there.
+    /// A key's slot, and its value for a count that starts now.
     #[expect(clippy::cast_possible_truncation, reason = "takes some bits of a hash")]
     fn slot(&self, key: Key, threshold: Threshold, now: BootTime) -> (&AtomicU32, u32) {
-        let window = (now.0 >> threshold.window_bits) as u32;
-        let tag = ((key.high >> 32) as u32 ^ (window << COUNT_MASK.count_ones())) & !COUNT_MASK;
-        (&self.0[key.high as usize % SLOTS], tag)
+        let eighths = (now.0 >> (threshold.window_bits - START_MASK.count_ones())) as u32;
+        let empty = ((key.high >> 32) as u32 & TAG_MASK) ^ (eighths << COUNT_MASK.count_ones());
+        (&self.0[key.high as usize % SLOTS], empty)
     }
 }
 
@@ -101,6 +109,16 @@ mod tests {
         let heat = HotKeyDetector::default();
         let note = |ms: u64| heat.count(key(1), Threshold::WRITE_THROUGH, BootTime(ms * 1_000_000));
         assert_eq!([0, 500, 1_500, 2_500].map(note), [false, true, false, false]);
+    }
+
+    #[test]
+    fn a_burst_needs_more_requests_than_steady_demand() {
+        for (gap_ms, cold) in [(0, 11), (5, 11), (15, 5), (40, 5)] {
+            let heat = HotKeyDetector::default();
+            let note =
+                |nth: u64| heat.count(key(1), Threshold::FROM_MEMORY, BootTime(nth * gap_ms * 1_000_000));
+            assert_eq!((0..20).position(note), Some(cold), "{gap_ms} ms apart");
+        }
     }
 
     #[test]

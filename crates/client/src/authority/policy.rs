@@ -13,18 +13,22 @@ use leasehold_lease::recall::RefillSpeed;
 use leasehold_limit::late::{self, WhenLate};
 use leasehold_limit::rules::Lease;
 use leasehold_limit::{Decision, Limit};
-use leasehold_model::Key;
+use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquire, Demand, LimitSpec};
 use tokio::time::Instant;
 
 use super::decision::admission;
 use super::{LeaseAuthority, limit_of};
 use crate::Upstream;
-use crate::holder::LeasePolicy;
+use crate::holder::{LeasePolicy, Spent};
 
-/// A slow limit that has no allowance, or is checked beside others, is leased only while it has room for this many requests.
+/// A large cost, or a slow limit that has no allowance or is checked beside others, is leased only with room for this many requests.
 /// A smaller lease saves little, and a request that waits for its recall is late and holds the other limits' tokens.
 const LEASED_REQUESTS_MIN: u64 = 64;
+/// A cost is *large* if its limit takes longer than this to refill it. The limit is then slow in requests, if not in tokens.
+const LARGE_COST_REFILL: Nanos = Nanos::from_millis(20);
+/// A counter that has the tokens of this period is not overloaded, however large its limit is.
+const AMPLE_SUPPLY: Nanos = Nanos::from_secs(5);
 
 impl<U: Upstream> LeaseAuthority<U> {
     pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &LeaseSettings) -> bool {
@@ -81,16 +85,16 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Whether a check that its cell cannot serve should go to the owner, which answers from memory or after one commit,
-    /// while a lease can take several. Under a slow limit it should once the counter is nearly empty. Under others it should
-    /// while such checks are rare and more than half of the limit remains.
+    /// while a lease can take several. It should while such checks are rare, and under a slow limit also once the counter is
+    /// nearly empty.
     fn is_cheaper_at_owner(&self, key: Key, limit: &Limit) -> bool {
         let now = self.holder.now();
         let CounterEstimate { beside: remaining, .. } = self.holder.estimate(key, now);
+        let is_rare = limit.fits_allowance(1) && !self.hot_keys.is_very_hot(key, now);
         match (RefillSpeed::of(limit) == RefillSpeed::Slow, limit.writes_behind(1)) {
-            (true, true) => remaining <= limit.allowance(),
-            (true, false) => remaining < LEASED_REQUESTS_MIN,
-            (false, true) => remaining > limit.cap() / 2 && !self.hot_keys.is_very_hot(key, now),
-            (false, false) => false,
+            (true, true) => is_rare || remaining <= limit.allowance(),
+            (true, false) => is_rare || remaining < LEASED_REQUESTS_MIN,
+            (false, _) => is_rare,
         }
     }
 
@@ -109,7 +113,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             // The lease's reply corrects the guess that an unknown counter is full.
             let CounterEstimate { beside, reset_after } = self.holder.estimate(demand.key, self.holder.now());
             let remaining = if self.holder.has_cell(demand.key) { beside } else { limit.cap() };
-            self.inform_wallet(
+            self.record_demand(
                 demand,
                 (spec, terms),
                 &admission(limit, cost, remaining, reset_after),
@@ -131,6 +135,27 @@ impl<U: Upstream> LeaseAuthority<U> {
         decision: &Decision,
         demands_in_request: usize,
     ) {
+        let is_large = || {
+            RefillSpeed::of(&spec.limit) != RefillSpeed::Slow
+                && spec.limit.refill_time(demand.ask.max) > LARGE_COST_REFILL
+        };
+        if !(decision.allowed
+            && demand.ask.max > 1
+            && self.has_few_requests_left(demand, decision)
+            && is_large())
+        {
+            self.record_demand(demand, (spec, terms), decision, demands_in_request);
+        }
+    }
+
+    /// As [`Self::inform_wallet`], whatever the cost is.
+    fn record_demand(
+        &self,
+        demand: &Demand,
+        (spec, terms): (&LimitSpec, &LeaseSettings),
+        decision: &Decision,
+        demands_in_request: usize,
+    ) {
         let (key, limit, cost) = (demand.key, &spec.limit, demand.ask.max);
         let is_nearly_empty = || {
             (demands_in_request > 1 || limit.allowance() == 0)
@@ -141,10 +166,17 @@ impl<U: Upstream> LeaseAuthority<U> {
         let needs_share = || {
             RefillSpeed::of(limit) != RefillSpeed::Slow
                 && decision.remaining <= limit.cap() / 2
+                && limit.refill_time(decision.remaining) < AMPLE_SUPPLY
                 && self.holder.has_cell(key)
         };
-        // Only misses are counted, and a larger cost misses at the end of a lease without queueing for the next.
-        let has_missed_lease = || cost > 1 && self.holder.has_cell(key);
+        // Only misses are counted, and a larger cost misses at the end of a lease without queueing for the next. Once the lease is
+        // gone, a cost within the allowance has to become hot again.
+        let has_missed_lease = || {
+            cost > 1
+                && self.holder.spend(key, 0, self.holder.now()).is_some_and(|spent| {
+                    matches!(spent, Spent::Taken { left: 1.., .. }) || !limit.fits_allowance(cost)
+                })
+        };
         let is_quiet = || {
             self.upstream().is_near(key)
                 && !self.hot_keys.count_and_is_hot(key, limit, cost, self.holder.now())

@@ -106,6 +106,8 @@ pub(super) struct Entry<L> {
     pub(super) wants_prefetch: bool,
     /// The recent cost of such checks. They spend only from the cell, so fewer tokens there are of no use to them.
     pub(super) bypassing_cost: u64,
+    /// The cost that all of them have had. It is 1 once two differ, or a request has queued.
+    pub(super) uniform_cost: Option<u64>,
     /// The owner refused the last of them.
     pub(super) was_refused: bool,
     /// No prefetch before this time.
@@ -147,6 +149,7 @@ impl<L> Entry<L> {
             gate_ends_at: None,
             wants_prefetch: false,
             bypassing_cost: 1,
+            uniform_cost: None,
             was_refused: false,
             prefetch_after: BootTime(0),
             is_leasable: true,
@@ -246,6 +249,9 @@ impl<L> Entry<L> {
     /// Runs the key's due work, and returns its next step.
     pub(super) fn run_due_work(&mut self, shared: &mut Shared, now: BootTime) -> NextStep {
         self.count_demand_and_expire(shared, now);
+        if !self.waiters.is_empty() || !self.children.is_empty() {
+            self.uniform_cost = Some(1);
+        }
         self.end_waits(shared, now);
         if self.in_flight.as_ref().is_some_and(|in_flight| in_flight.is_stale(now)) {
             self.in_flight = None;
@@ -297,9 +303,10 @@ impl<L> Entry<L> {
         }
         let target = self.target(self.rate(now), shared, now);
         let idle = now.since(self.used_at) >= shared.settings.idle && self.children.rate(now) == MilliRate(0);
+        let step = self.lease_step(now);
         let keep = if shared.draining || idle || self.is_limit_outdated {
             0
-        } else if held > shared.settings.excess_mark(target) {
+        } else if held / step > shared.settings.excess_mark(target / step) {
             target
         } else {
             return;
@@ -357,7 +364,18 @@ impl<L> Entry<L> {
         } else {
             Supply::Enough
         };
-        target.min(self.lag.held_max(rate, self.owner_state.remaining, self.round_trip(shared), supply))
+        let target =
+            target.min(self.lag.held_max(rate, self.owner_state.remaining, self.round_trip(shared), supply));
+        target - target % self.lease_step(now)
+    }
+
+    /// Leases are sized in multiples of this many tokens, because returning a remainder takes a commit. Under overload, a holder
+    /// asks for its share however small that is, and during a pause it keeps no whole request.
+    fn lease_step(&self, now: BootTime) -> u64 {
+        self.uniform_cost
+            .filter(|_| now >= self.overloaded_until.max(self.no_lease_until))
+            .unwrap_or(1)
+            .max(1)
     }
 
     /// Tokens needed to reach the target, not counting those that expire before a response could arrive. The first

@@ -267,6 +267,8 @@ impl<L> Entry<L> {
         shared: &mut Shared,
         now: BootTime,
     ) {
+        self.uniform_cost =
+            Some(if self.uniform_cost.is_none_or(|earlier| earlier == cost) { cost } else { 1 });
         let is_refused_again =
             std::mem::replace(&mut self.was_refused, !decision.allowed) && !decision.allowed;
         // A lease would split the refill in two parts that are both too small. Only a holder that keeps losing it needs a share.
