@@ -85,8 +85,8 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Whether a check that its cell cannot serve should go to the owner, which answers from memory or after one commit,
-    /// while a lease can take several. It should while such checks are rare, and under a slow limit also once the counter is
-    /// nearly empty.
+    /// while a lease can take several. It should while such checks are rare. Once the counter is nearly empty, it always should
+    /// under a slow limit, and never under others, whose lease requests bring fair shares.
     fn is_cheaper_at_owner(&self, key: Key, limit: &Limit) -> bool {
         let now = self.holder.now();
         let CounterEstimate { beside: remaining, .. } = self.holder.estimate(key, now);
@@ -94,7 +94,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         match (RefillSpeed::of(limit) == RefillSpeed::Slow, limit.writes_behind(1)) {
             (true, true) => is_rare || remaining <= limit.allowance(),
             (true, false) => is_rare || remaining < LEASED_REQUESTS_MIN,
-            (false, _) => is_rare,
+            (false, _) => is_rare && remaining > limit.allowance(),
         }
     }
 
@@ -135,15 +135,14 @@ impl<U: Upstream> LeaseAuthority<U> {
         decision: &Decision,
         demands_in_request: usize,
     ) {
-        let is_large = || {
-            RefillSpeed::of(&spec.limit) != RefillSpeed::Slow
-                && spec.limit.refill_time(demand.ask.max) > LARGE_COST_REFILL
-        };
-        if !(decision.allowed
-            && demand.ask.max > 1
-            && self.has_few_requests_left(demand, decision)
-            && is_large())
-        {
+        let is_left_to_owner = decision.allowed
+            && is_large_cost(&spec.limit, demand.ask.max)
+            && self.has_few_requests_left(demand, decision);
+        if !is_left_to_owner {
+            self.record_demand(demand, (spec, terms), decision, demands_in_request);
+        } else if self.holder.has_cell(demand.key) {
+            // A wallet that saw only the refusals would ask for a fair share.
+            self.holder.pause_leasing(demand.key);
             self.record_demand(demand, (spec, terms), decision, demands_in_request);
         }
     }
@@ -199,4 +198,8 @@ impl<U: Upstream> LeaseAuthority<U> {
         let policy = LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms };
         self.holder.record_owner_decision(key, &policy, cost, decision);
     }
+}
+
+fn is_large_cost(limit: &Limit, cost: u64) -> bool {
+    cost > 1 && RefillSpeed::of(limit) != RefillSpeed::Slow && limit.refill_time(cost) > LARGE_COST_REFILL
 }
