@@ -276,7 +276,7 @@ async fn the_leases_panel_shows_the_proven_bound_and_the_measured_overshoot() {
     let traffic = tokio::spawn(async move {
         loop {
             assert_eq!(listener.post("/v1/check", &searches).await.status, 200);
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     });
     browser.open(&url(node.admin), WIDE).await;
