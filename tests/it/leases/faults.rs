@@ -173,7 +173,7 @@ async fn leased_limits_hold_under_faults_and_are_reached_after_recovery() {
     let mut fleet = Fleet::start(&cluster.all_clients(), SIDECARS).await;
     let clock = Timeline::start();
     // Enough load to saturate the counter, even on a busy machine.
-    let hot = load("hot", 1, 3 * SIDECARS, 10).start(fleet.servers(), clock);
+    let hot = load("hot", 1, 6 * SIDECARS, 20).start(fleet.servers(), clock);
     let shard = cluster.wait_for("a shard has the hot counter", SETTLES_WITHIN, busy_shard).await;
     let some = load("some", COUNTERS, 4 * SIDECARS, 20).start(fleet.servers(), clock);
     let mut key_scan = JoinSet::new();
