@@ -246,7 +246,9 @@ fn a_hurried_check_cannot_reuse_an_id() {
                 .await
                 .is_ok()
         };
-        let together = tokio::join!(send("a", process), send("b", 3 + rng.index(3)));
+        let rival = 3 + rng.index(3);
+        let together = tokio::join!(send("a", process), send("b", rival));
+        expect(together.0 || rival != process, "the second request at one node has won")?;
         let winner = if together.0 { "a" } else { "b" };
         let later = (send("c", rng.index(6)).await, send(winner, rng.index(6)).await);
         expect(together.0 != together.1 && later == (false, true), (together, later))

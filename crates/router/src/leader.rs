@@ -8,6 +8,7 @@
 //!
 //! A *credit* lowers a counter's usage, as after a transfer.
 
+mod answer;
 mod busy;
 mod defer;
 mod entries;
@@ -36,7 +37,6 @@ use self::lockouts::PendingLockouts;
 use self::registrations::Registrations;
 pub(crate) use self::registrations::is_registration;
 use crate::merge::{BATCH_COMMANDS_MAX, COMMANDS_WAITING_MAX};
-use crate::preview::Query;
 use crate::time::nanos;
 use crate::{AttemptError, Count, Meters, late};
 
@@ -186,71 +186,6 @@ impl<T> Leader<T> {
         }
     }
 
-    /// The reply to a command that needs no commit first. `None`: nothing was done, and it has to be [submitted](Self::submit).
-    pub fn answer(&mut self, replica: Replica<'_>, limits: &[LimitSpec], command: &Command) -> Option<Reply> {
-        if let Some((query, acquire)) = Query::of(command) {
-            let acquire = Acquire { id: None, ..acquire.clone() };
-            return Some(match query {
-                Query::Preview => self
-                    .refusal_behind_reports(replica, limits, command, &acquire)
-                    .unwrap_or_else(|| self.preview(replica, limits, &acquire)),
-                Query::Prediction(fingerprint) => self.predict(replica, limits, &acquire, fingerprint),
-            });
-        }
-        self.follow_replica(replica);
-        if let Command::Acquire(acquire) = command
-            && self.refusal_behind_reports(replica, limits, command, acquire).is_some()
-        {
-            return None;
-        }
-        let Replica { shard, at, .. } = replica;
-        let limits = &*shard.with_refill_rate(limits);
-        let queued = self.uncommitted.queued().len();
-        let reply =
-            self.uncommitted.answer(shard, self.lease_renewed.then_some(self.holder), limits, command, at);
-        if self.uncommitted.queued().len() > queued {
-            self.note_check(at);
-        }
-        if self.is_slow && matches!(&reply, Some(Reply::Acquired(acquired)) if acquired.admitted) {
-            for charge in &self.uncommitted.queued()[queued..] {
-                self.wants_flush |=
-                    self.uncommitted.has_used_allowance(charge) && self.busy.note(charge.key, at);
-            }
-        }
-        // A refund or a refill may yet let the earlier attempt pass, and nobody would roll that back.
-        if matches!(&reply, Some(Reply::Acquired(acquired)) if !acquired.admitted || acquired.is_shadow_refusal())
-            && self.is_retry_of_queued(command)
-        {
-            return None;
-        }
-        let reply = match (reply, command) {
-            (None, Command::Acquire(acquire)) if is_registration(limits, acquire) => {
-                self.register(replica, limits, acquire)
-            }
-            (reply, _) if !supports_recalls(replica) => reply,
-            (None, Command::Acquire(acquire))
-                if may_wait_for_regions(limits, acquire) || shard.has_leases_of(acquire) =>
-            {
-                self.defer(replica, limits, acquire)
-            }
-            (None, _) => None,
-            (Some(mut reply), Command::Acquire(acquire)) => {
-                self.review_acquire(replica, limits, acquire, &mut reply);
-                Some(reply)
-            }
-            (Some(mut reply), _) => {
-                shard.review_reply(&mut self.recalls, limits, command, &mut reply, at);
-                self.transfers.review(shard, &mut self.recalls, limits, command, &mut reply, at);
-                self.streams.review(shard, limits, command, &mut reply, at);
-                Some(reply)
-            }
-        };
-        self.streams.count_refusals(limits, command, reply.as_ref()?, at);
-        // `Unlogged` counts the commands that are answered without waiting for an entry.
-        self.meters.count(Count::Unlogged);
-        reply
-    }
-
     /// Answers a batch at once, or queues what it cannot answer for an entry. After `timeout` nothing more is done for it,
     /// unless it [fails open](leasehold_limit::late).
     pub fn submit(
@@ -308,17 +243,6 @@ impl<T> Leader<T> {
             has_short_timeout: is_short(timeout),
         });
         submitted
-    }
-
-    /// What an acquire would be answered now.
-    pub fn preview(&mut self, replica: Replica<'_>, limits: &[LimitSpec], acquire: &Acquire) -> Reply {
-        self.follow_replica(replica);
-        let limits = &*replica.shard.with_refill_rate(limits);
-        let mut reply = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);
-        if supports_recalls(replica) {
-            self.review_acquire(replica, limits, acquire, &mut reply);
-        }
-        reply
     }
 
     /// Requests an entry even without commands, so that the shard evicts fresh counters and empty
@@ -509,21 +433,6 @@ impl<T> Leader<T> {
 
     fn finish(&mut self, ticket: Option<T>, replies: Result<Vec<Reply>, AttemptError>) {
         self.finished.extend(ticket.map(|ticket| (ticket, replies)));
-    }
-
-    fn review_acquire(
-        &mut self,
-        replica: Replica<'_>,
-        limits: &[LimitSpec],
-        acquire: &Acquire,
-        reply: &mut Reply,
-    ) {
-        let Replica { shard, at, .. } = replica;
-        self.uncommitted.review(shard, &mut self.recalls, limits, acquire, reply, at);
-        self.streams.review_acquire(shard, limits, acquire, reply, at);
-        if let Reply::Acquired(acquired) = reply {
-            self.transfers.review_acquire(shard, &mut self.recalls, limits, acquire, acquired, at);
-        }
     }
 
     fn follow_replica(&mut self, replica: Replica<'_>) {

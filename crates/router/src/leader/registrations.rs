@@ -10,6 +10,7 @@ use leasehold_limit::Operation;
 use leasehold_model::{RequestId, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply, Settled, limit_index};
 
+use super::prediction::SEARCHED_MAX;
 use super::{Leader, Replica};
 use crate::merge::BATCH_COMMANDS_MAX;
 
@@ -63,12 +64,23 @@ impl Registrations {
 
     /// Drops the queued ones that are acknowledged, as the shard drops the committed ones.
     pub(super) fn withdraw(&mut self, settled: &[Settled]) {
-        self.queued
-            .retain(|id, _| !settled.iter().any(|one| one.session == id.session && id.seq < one.below));
+        self.queued.retain(|&id, _| !acknowledges(settled, id));
     }
 }
 
+fn acknowledges(settled: &[Settled], id: RequestId) -> bool {
+    settled.iter().any(|one| one.session == id.session && id.seq < one.below)
+}
+
 impl<T> Leader<T> {
+    /// Whether an uncommitted batch frees the id of this registration.
+    pub(super) fn awaits_withdrawal(&self, acquire: &Acquire) -> bool {
+        let in_flight = self.in_flight.iter().map(|(entry, _)| &entry.batch);
+        let mut batches =
+            in_flight.chain(self.waiting.iter().map(|waiter| &*waiter.batch).take(SEARCHED_MAX));
+        acquire.id.is_some_and(|id| batches.any(|batch| acknowledges(&batch.settled, id)))
+    }
+
     /// The reply to a registration that the shard would store. `None`: it commits first.
     pub(super) fn register(
         &mut self,

@@ -1,7 +1,7 @@
 //! Previews and predictions, which arrive as commands.
 
 use super::*;
-use crate::preview::fingerprint;
+use crate::preview::{Query, fingerprint};
 
 fn exact() -> LimitSpec {
     limit(Algorithm::SlidingLog, CommitMode::WriteThrough)

@@ -18,6 +18,11 @@ fn gets_id(group: &mut LeaderAndShard, digest: u64) -> bool {
     replies != [Reply::Refused(Refusal::RequestIdReused)]
 }
 
+fn withdraw(group: &mut LeaderAndShard) {
+    let nothing = batch(&per_minute_bucket(), Command::Reset(Reset { keys: Vec::new() }));
+    group.submit(Batch { settled: vec![Settled { session: 7, below: 1 }], ..nothing });
+}
+
 #[test]
 fn an_id_stays_with_its_first_request_before_during_and_after_its_commit() {
     let mut group = LeaderAndShard::new();
@@ -56,9 +61,30 @@ fn a_handover_loses_no_registration() {
 fn a_registration_can_be_withdrawn_before_its_commit() {
     let mut group = LeaderAndShard::new();
     assert!(gets_id(&mut group, 1));
-    let nothing = batch(&per_minute_bucket(), Command::Reset(Reset { keys: Vec::new() }));
-    group.submit(Batch { settled: vec![Settled { session: 7, below: 1 }], ..nothing });
+    withdraw(&mut group);
     assert!(gets_id(&mut group, 2));
+}
+
+#[test]
+fn a_withdrawn_registration_refuses_nobody_while_it_is_in_the_log() {
+    for in_flight in ["the registration", "nothing", "the withdrawal"] {
+        let mut group = LeaderAndShard::new();
+        assert!(gets_id(&mut group, 1) && group.propose());
+        if in_flight != "the registration" {
+            group.apply();
+        }
+        withdraw(&mut group);
+        if in_flight == "the withdrawal" {
+            assert!(group.propose());
+        }
+        assert_eq!(group.submit(registration(0, 2)), Submitted::Waiting, "{in_flight}");
+        let mut replies = Vec::new();
+        while group.in_flight.is_some() || group.propose() {
+            replies.extend(group.apply());
+        }
+        assert!(matches!(replies[..], [Reply::Reset(_), Reply::Acquired(_)]), "{in_flight}: {replies:?}");
+        assert_eq!([gets_id(&mut group, 1), gets_id(&mut group, 2)], [false, true], "{in_flight}");
+    }
 }
 
 #[test]
