@@ -3,6 +3,7 @@
 //! Invariant: a check that need not wait is decided before [`Engine::begin`] returns. Everything that waits is in one
 //! boxed future, so callers' futures stay small.
 
+use std::cell::LazyCell;
 use std::iter::repeat;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -311,14 +312,16 @@ impl<A: Authority, H: Host> Engine<A, H> {
 
     /// Corrects the retry time of each refusal by an override that expires.
     fn show_ends_of_restrictions(&self, planner: &Planner<'_>, answer: &mut Answer) {
-        let descriptors = answer.descriptors.iter_mut().zip(&planner.request.descriptors);
-        for (one, sent) in descriptors.flat_map(|(answer, sent)| answer.matched.iter_mut().zip(repeat(sent)))
+        let cost_on_counter = LazyCell::new(|| planner.costs_on_counters());
+        let descriptors = answer.descriptors.iter_mut().enumerate();
+        for (position, one) in
+            descriptors.flat_map(|(position, answer)| repeat(position).zip(&mut answer.matched))
         {
             if let Outcome::Decided(decision) = &mut one.outcome
                 && !decision.allowed
                 && let Some(restriction) = one.rule.restriction(&one.limit)
             {
-                let cost = || planner.cost_on_counter(sent, &one.rule);
+                let cost = || cost_on_counter(position, &one.rule);
                 let end = Duration::from_millis(restriction.end_ms());
                 let left = end.saturating_sub(Duration::from_nanos(self.host.wall().0));
                 restriction.shorten_waits(decision, cost, nanos(left.saturating_add(OVERRIDE_REMOVAL)));

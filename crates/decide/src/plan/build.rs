@@ -55,13 +55,16 @@ impl Planner<'_> {
         (!local.demands.is_empty()).then_some(local)
     }
 
-    /// The sum of the costs on the counter that `descriptor` has under `rule`.
-    pub(crate) fn cost_on_counter(&self, descriptor: &Descriptor<'_>, rule: &Arc<Rule>) -> u64 {
-        let key_of =
-            |descriptor| self.matching(descriptor).iter().find(|one| Arc::ptr_eq(&one.rule, rule))?.key;
-        let key = key_of(descriptor);
-        let sharing = self.request.descriptors.iter().filter(|other| key_of(other) == key);
-        sharing.map(|other| other.cost).fold(0, u64::saturating_add)
+    /// A function from a descriptor's position and one of its rules to the sum of the request's costs on that counter.
+    pub(crate) fn costs_on_counters(&self) -> impl Fn(usize, &Arc<Rule>) -> u64 {
+        let descriptors = &self.request.descriptors;
+        let matches: Vec<_> = descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
+        move |position, rule| {
+            let key_in = |matches: &[Matched]| matches.iter().find(|one| Arc::ptr_eq(&one.rule, rule))?.key;
+            let key = key_in(&matches[position]);
+            let sharing = descriptors.iter().zip(&matches).filter(|(_, matches)| key_in(matches) == key);
+            sharing.map(|(other, _)| other.cost).fold(0, u64::saturating_add)
+        }
     }
 
     fn plan_by(&self, copy_choice: CopyChoice) -> Result<Plan, CheckError> {
