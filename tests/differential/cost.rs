@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
 use leasehold_limit::check::{Answer, Source};
-use leasehold_router::Count;
 use oorandom::Rand64;
 use tokio::time::Instant;
 
@@ -157,18 +156,6 @@ fn a_refused_flood_under_exact_limits_takes_no_log_entries() {
         });
         assert_eq!(entries, 0, "at process {process}");
     }
-}
-
-#[test]
-fn a_peek_of_an_unused_key_takes_one_round_trip() {
-    simulate(async {
-        let world = World::new(1, 1, &rules(&["limit: 20000/day, post_paid: true"]));
-        let other_node = (world.cluster.node_of(world.shard("a")) + 1) % 3;
-
-        assert!(world.send(other_node, &Call::check("a", 0)).await.is_allowed());
-
-        assert_eq!(world.cluster.meters.read().of(Count::Forwards), 1);
-    });
 }
 
 #[test]

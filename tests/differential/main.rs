@@ -25,6 +25,7 @@ mod neighbours;
 mod outages;
 mod partial_outages;
 mod partitions;
+mod peeks;
 mod process;
 mod quotas;
 mod ratelimit;

@@ -380,7 +380,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
         acquire: Acquire,
         deadline: Deadline,
     ) -> Result<CallResult<ProposalReply>, CheckError> {
-        deadline.call(|| self.authority.preview(plan.limits(), plan.terms(), &acquire, deadline.0)).await
+        let limits = plan.preview_limits();
+        deadline.call(|| self.authority.preview(&limits, plan.terms(), &acquire, deadline.0)).await
     }
 }
 

@@ -6,6 +6,7 @@ mod fallback;
 mod holds;
 mod same_counter;
 
+use std::borrow::Cow;
 use std::mem;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -232,20 +233,28 @@ impl Plan {
         Acquire { id: None, demands: self.demands.to_vec(), remember_denial: true }
     }
 
-    /// As [`Self::as_preview`], but peeks are followed by *trials*: shadow checks of cost 1, whose grants show that their counters
-    /// have room. Strict limits get none, because a trial could wait for other regions.
-    pub(crate) fn as_preview_with_trials(&self, demands_max: usize) -> Acquire {
-        // The grant of an unconditional demand says nothing.
-        let only_checks = || self.limits.iter().all(|spec| spec.limit.operation() == Operation::Check);
-        let has_trials =
-            self.only_peeks() && !self.is_strict && 2 * self.demands.len() <= demands_max && only_checks();
-        let trial = |demand: &Demand| Demand { ask: TokenRequest::exactly(1), shadow: true, ..*demand };
-        let trials = self.demands.iter().filter(|_| has_trials).map(trial);
-        Acquire {
-            id: None,
-            demands: self.demands.iter().copied().chain(trials).collect(),
-            remember_denial: true,
+    /// The limits of every preview. None is strict, so no tokens are claimed from other regions for a charge that may not follow.
+    pub(crate) fn preview_limits(&self) -> Cow<'_, [LimitSpec]> {
+        if !self.is_strict {
+            return Cow::Borrowed(&self.limits);
         }
+        self.limits.iter().map(|spec| LimitSpec { limit: spec.limit.without_claims(), ..*spec }).collect()
+    }
+
+    /// As [`Self::as_preview`], but peeks are followed by *trials*: shadow checks of cost 1, whose grants show that their counters
+    /// have room.
+    pub(crate) fn as_preview_with_trials(&self, demands_max: usize) -> Acquire {
+        let mut preview = self.as_preview();
+        if self.only_peeks() && 2 * self.demands.len() <= demands_max && self.can_fail_at_key_bound() {
+            let trial = |demand: &Demand| Demand { ask: TokenRequest::exactly(1), shadow: true, ..*demand };
+            preview.demands.extend(self.demands.iter().map(trial));
+        }
+        preview
+    }
+
+    /// An unconditional demand, such as a hit of a ratelimit file, is decided even if its counter finds no room.
+    pub(crate) fn can_fail_at_key_bound(&self) -> bool {
+        !self.limits.iter().all(|spec| spec.limit.operation().is_unconditional())
     }
 
     /// The demands as peeks.

@@ -1,6 +1,6 @@
 //! One region's copy of a global counter, and how the copies are kept consistent.
 
-use crate::Limit;
+use crate::{CommitMode, Limit};
 
 /// How a global rule is decided when every region holds a copy of its counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -83,6 +83,15 @@ impl Limit {
     #[must_use]
     pub fn is_strict(&self) -> bool {
         self.consistency_across_regions() == Some(Consistency::Strict)
+    }
+
+    /// For previews: a limit that reads the same counter, but is not strict. Like a strict one, it takes no crash charge.
+    #[must_use]
+    pub fn without_claims(&self) -> Self {
+        let Some(copy) = self.region_copy().filter(|_| self.is_strict()) else { return self.clone() };
+        self.clone()
+            .with_region_copy(RegionCopy { consistency: Consistency::Eventual, ..copy })
+            .with_commit_mode(CommitMode::WriteThrough)
     }
 
     /// How many of a rule's fallback `slots` belong to this copy. Each copy assigns slots by itself, so they are divided.

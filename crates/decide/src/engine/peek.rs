@@ -40,16 +40,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let Some(mut previewed) = decisions_of(result) else { return Ok(PlanStatus::Done) };
         if plan.only_peeks() {
             let decisions = &mut previewed.acquired.decisions;
-            let trials = decisions.iter().skip(plan.demands().len());
-            let has_room =
-                trials.filter(|trial| trial.granted > 0 || **trial == Decision::NOT_EVALUATED).count()
-                    == plan.demands().len();
+            let (peeks, trials) = decisions.split_at(plan.demands().len().min(decisions.len()));
+            let at_key_bound = self.demands_at_key_bound(plan, peeks, trials, deadline).await?;
             decisions.truncate(plan.demands().len());
-            let at_key_bound = if has_room {
-                Vec::new()
-            } else {
-                self.demands_at_key_bound(plan, decisions, deadline).await?
-            };
             plan.record_decisions(&previewed);
             plan.mark_at_key_bound(&at_key_bound);
             return Ok(PlanStatus::Done);
@@ -69,13 +62,19 @@ impl<A: Authority, H: Host> Engine<A, H> {
         &self,
         plan: &Plan,
         peeks: &[Decision],
+        trials: &[Decision],
         deadline: Deadline,
     ) -> Result<Vec<usize>, CheckError> {
-        let new: Vec<_> =
-            (0..peeks.len()).filter(|&index| plan.may_need_new_counter(index, &peeks[index])).collect();
-        if new.is_empty() {
-            return Ok(new);
+        let new = (0..peeks.len()).filter(|&index| plan.may_need_new_counter(index, &peeks[index]));
+        let has_room = |index: usize| {
+            trials.get(index).is_some_and(|trial| trial.granted > 0 || *trial == Decision::NOT_EVALUATED)
+        };
+        let is_refused =
+            peeks.iter().zip(plan.demands()).any(|(peek, demand)| !peek.allowed && !demand.shadow);
+        if is_refused || !plan.can_fail_at_key_bound() || new.clone().all(has_room) {
+            return Ok(Vec::new());
         }
+        let new: Vec<_> = new.collect();
         let mut checks = plan.as_checks_of_cost_one();
         let result = self.preview(plan, checks.clone(), deadline).await?;
         if !is_at_key_limit(&result) {

@@ -2,7 +2,7 @@
 //! takes them along.
 //!
 //! Invariant: no check or peek that this leader decides alone passes on the tokens that such a report has used, because Envoy does
-//! not wait for its reports. Leases and strict rules across regions see only committed ones.
+//! not wait for its reports. Leases, and checks of strict rules across regions, see only committed ones.
 
 use leasehold_model::{Nanos, Stamp};
 use leasehold_shard::{Acquire, Command, LimitSpec, QueuedCommand, Reply};
