@@ -124,7 +124,7 @@ fn a_rule_with_a_reserve_is_charged_for_exactly_the_checks_that_pass() {
 
 #[test]
 fn a_flood_gets_the_rate_of_its_bucket_and_pays_for_that_from_its_quota() {
-    sweep_with(40, &[1_490, 1_663], async |mut rng| {
+    sweep_with(40, &[209, 830, 1_490, 1_663], async |mut rng| {
         let (rate, mode) = (rng.pick(&[2, 5, 20, 60]), rng.pick(&["allow", "best_effort"]));
         let quota = rng.pick(&["500/day", "5000/day", "100000/month"]);
         let text = rules(&[

@@ -91,8 +91,12 @@ impl BestEffortCounters {
         }
     }
 
-    /// Whether every enforced demand fits beside the given cost, which other requests may charge first. Charges nothing.
-    pub(crate) fn would_admit(&self, demands: &[(&BestEffortDemand, u64)], now: Stamp) -> bool {
+    /// The first enforced demand that does not fit beside the given cost, which other requests may charge first. Charges nothing.
+    pub(crate) fn first_refusal(
+        &self,
+        demands: &[(&BestEffortDemand, u64)],
+        now: Stamp,
+    ) -> Option<(Key, Decision)> {
         // A preview copies its counters, and a busy sliding log is long. So it gets only those that are nearly used up.
         let if_tight = |&(demand, pending): &(&BestEffortDemand, u64)| {
             let on_counter = demands.iter().filter(|(other, _)| other.key == demand.key);
@@ -103,7 +107,10 @@ impl BestEffortCounters {
         };
         let tight: Vec<_> = demands.iter().filter_map(if_tight).collect();
         let tight: Vec<_> = tight.iter().collect();
-        all_admit(&tight, &self.preview(&tight, now))
+        let mut decided = tight.iter().zip(self.preview(&tight, now));
+        decided
+            .find(|(demand, decision)| !decision.allowed && !demand.shadow)
+            .map(|(demand, decision)| (demand.key, decision))
     }
 
     /// One decision for each demand. All are charged if the request's other limits have `admitted` it and these do too.

@@ -3,9 +3,11 @@
 //! Invariant: a fallback is charged last, and only if every reachable limit has admitted the request.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_limit::Decision;
 use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::Demand;
@@ -165,13 +167,31 @@ impl<A: Authority, H: Host> Engine<A, H> {
     ) -> Result<PlanStatus, CheckError> {
         // If all limits fail open, the counters decide at the deadline. A request that they admit then must stay charged.
         let at = deadline.0.filter(|_| !plan.fails_closed()).unwrap_or_else(Instant::now);
-        let pending =
-            self.pending_costs.try_add(plan.demands(), |costs| !self.is_refused_beside(plan, costs, at));
-        let planner = &Planner { fails_closed: planner.fails_closed || pending.is_none(), ..*planner };
-        if pending.is_none() {
-            *plan = planner.plan()?;
+        let mut refusal = None;
+        let _pending = self.pending_costs.try_add(plan.demands(), |costs| {
+            refusal = self.refusal_beside(plan, costs, at);
+            refusal.is_none()
+        });
+        let Some((key, refusal)) = refusal else {
+            return self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await;
+        };
+        let rolling_back = &Planner { fails_closed: true, ..*planner };
+        let mut unsent = mem::replace(plan, rolling_back.plan()?);
+        let status =
+            self.decide_within_key_limit(plan, || rolling_back.plan(), rolling_back, deadline).await?;
+        let is_plain_check =
+            planner.request.request_id.is_none() && !unsent.records_usage() && !unsent.has_holds();
+        // It is rolled back, so it would go uncounted if it passed on tokens that the pending requests have left.
+        if status == PlanStatus::Unreachable
+            && is_plain_check
+            && !unsent.fails_closed()
+            && self.refusal_beside(&unsent, &BTreeMap::new(), at.min(Instant::now())).is_none()
+        {
+            unsent.record_outdated_refusal(key, refusal);
+            *plan = unsent;
+            return Ok(PlanStatus::Done);
         }
-        self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await
+        Ok(status)
     }
 
     /// Waits, for most of the timeout, while requests in flight may use up the fallback. It would then refuse this request
@@ -180,7 +200,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let fits = |costs: &BTreeMap<Key, u64>| {
             let mut plan = fallback.with_added_costs(costs);
             self.spend_reserve(&mut plan, false);
-            plan.is_admitted() && !self.is_refused_beside(&plan, costs, Instant::now())
+            plan.is_admitted() && self.refusal_beside(&plan, costs, Instant::now()).is_none()
         };
         let for_owners = deadline.left(Instant::now()) / 4;
         let can_run_out = (fallback.has_reserve() || fallback.has_best_effort()) && !fallback.only_peeks();
@@ -228,16 +248,17 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     fn is_refused_by_best_effort(&self, plan: &Plan) -> bool {
-        self.is_refused_beside(plan, &BTreeMap::new(), Instant::now())
+        self.refusal_beside(plan, &BTreeMap::new(), Instant::now()).is_some()
     }
 
-    /// Whether `best_effort` counters would refuse the plan after the `pending` costs of other requests.
-    fn is_refused_beside(&self, plan: &Plan, pending: &BTreeMap<Key, u64>, at: Instant) -> bool {
-        plan.has_best_effort()
-            && plan.is_refused_by_best_effort(
-                &self.best_effort().counters,
-                pending,
-                self.best_effort().stamp(at),
-            )
+    /// A `best_effort` counter that would refuse the plan after the `pending` costs of other requests.
+    fn refusal_beside(
+        &self,
+        plan: &Plan,
+        pending: &BTreeMap<Key, u64>,
+        at: Instant,
+    ) -> Option<(Key, Decision)> {
+        let best_effort = plan.has_best_effort().then(|| self.best_effort())?;
+        plan.best_effort_refusal(&best_effort.counters, pending, best_effort.stamp(at))
     }
 }

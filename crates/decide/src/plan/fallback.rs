@@ -8,13 +8,16 @@ use std::collections::BTreeMap;
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::RuleBook;
-use leasehold_limit::{Decision, Operation, TokenRequest};
-use leasehold_model::{Key, Stamp};
+use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
+use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Acquire, LimitSpec};
 
 use super::{AnswerPosition, Plan};
 use crate::Proposal;
 use crate::best_effort::{BestEffortCounters, BestEffortDemand};
+
+/// The counter has room already, so this only has to outlast a rollback.
+const OUTDATED_REFUSAL_RETRY: Nanos = Nanos::from_millis(100);
 
 impl Plan {
     /// Keeps the demands on the counters that `keep` selects. The outcomes of the others stay as they are.
@@ -129,13 +132,13 @@ impl Plan {
         self.answers().any(|(_, answer)| undecided(answer))
     }
 
-    /// Whether local counters would refuse the demands that are left in the plan, beside the `pending` costs of others.
-    pub(crate) fn is_refused_by_best_effort<'a>(
+    /// A local counter that would refuse the demands that are left in the plan, beside the `pending` costs of others.
+    pub(crate) fn best_effort_refusal<'a>(
         &'a self,
         counters: &BestEffortCounters,
         pending: &BTreeMap<Key, u64>,
         now: Stamp,
-    ) -> bool {
+    ) -> Option<(Key, Decision)> {
         let with_pending = |(position, local): &'a (AnswerPosition, BestEffortDemand)| {
             let index = self.answer_positions.iter().position(|left| left == position)?;
             Some((
@@ -143,8 +146,16 @@ impl Plan {
                 self.demands.get(index).and_then(|demand| pending.get(&demand.key)).copied().unwrap_or(0),
             ))
         };
-        !counters
-            .would_admit(&self.best_effort_demands.iter().filter_map(with_pending).collect::<Vec<_>>(), now)
+        counters
+            .first_refusal(&self.best_effort_demands.iter().filter_map(with_pending).collect::<Vec<_>>(), now)
+    }
+
+    /// Records a [refusal](Self::best_effort_refusal) for pending costs that were not charged after all.
+    pub(crate) fn record_outdated_refusal(&mut self, key: Key, refusal: Decision) {
+        if let Some(&(position, _)) = self.best_effort_demands.iter().find(|(_, demand)| demand.key == key) {
+            let retry_after = Some(RetryAfter::In(OUTDATED_REFUSAL_RETRY));
+            fall_back(self.answer_at_mut(position), Decision { remaining: 0, retry_after, ..refusal });
+        }
     }
 
     /// Decides the undecided `best_effort` demands by local counters, and records there what the others were charged.
