@@ -210,3 +210,27 @@ fn a_flood_in_all_regions_leaves_others_the_rest_of_a_shared_limit() {
         expect(refused.is_empty(), (has_ids, places, refused.len(), refused.last()))
     });
 }
+
+#[test]
+fn a_caller_in_all_regions_gets_three_quarters_of_a_limit_even_if_it_was_just_lowered() {
+    sweep(16, async |mut rng| {
+        let (algorithm, first_rate) = (rng.pick(&ALGORITHMS), rng.pick(&[35, 1_000]));
+        let text = rules(&[&format!("limit: {first_rate}/s, algorithm: {algorithm}, on_unavailable: deny")]);
+        let (world, change_ms) = (World::new(3, rng.below(u64::MAX), &text), 3_000 + rng.below(1_000));
+        let first_place = rng.pick(&[0, 3]);
+        let send = async |at_ms: u64, place| {
+            pause(at_ms).await;
+            let answer = world.send(place, &Call::check("a", 1)).await;
+            (!answer.is_allowed()).then(|| (at_ms, describe(&answer)))
+        };
+
+        let calls = join_all((0..180).map(|nth| send(nth * 38, first_place + rng.index(3))));
+        let (refused, ()) = tokio::join!(calls, async {
+            pause(change_ms).await;
+            world.set_override("a", "35/s");
+        });
+
+        let refused: Vec<_> = refused.into_iter().flatten().collect();
+        expect(refused.is_empty(), (algorithm, first_rate, first_place, change_ms, refused))
+    });
+}

@@ -11,7 +11,7 @@ use std::mem;
 use std::sync::Arc;
 
 use leasehold_lease::recall::{PROVISIONAL, Recalls, RefillSpeed};
-use leasehold_limit::RetryAfter;
+use leasehold_limit::{Algorithm, Limit, RetryAfter};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::event::{Change, ClaimRequest};
@@ -302,11 +302,11 @@ impl Streams {
         // mattering once the partition is over, when every region has applied what this side admitted.
         let is_used_up =
             guard.is_some_and(|guard| guard.available(context) < units && !guard.is_partition_over(context));
-        let is_half_used = context.left.saturating_add(context.leased) <= spec.limit.cap() / 2;
+        let is_low = context.left.saturating_add(context.leased) <= overload_mark(&spec.limit);
         match (token_time > CONTENDED_TOKEN_TIME, is_used_up) {
             (true, true) => PENDING_RETRY,
             (true, false) if is_contended && is_over_limit => CONTENDED_RETRY,
-            (false, _) if is_used_up || (is_contended && (is_half_used || is_over_limit)) => CONTENDED_RETRY,
+            (false, _) if is_used_up || (is_contended && (is_low || is_over_limit)) => CONTENDED_RETRY,
             _ => PROVISIONAL,
         }
     }
@@ -387,4 +387,15 @@ fn can_wait(shard: &Shard, frame: &Frame, at: Stamp) -> bool {
             let left = shard.counter_at(event.key, &event.spec, at).map_or(0, |(counter, _)| counter.left);
             !event.spec.limit.is_strict() && left.saturating_sub(*units) > event.spec.limit.cap() / 2
         })
+}
+
+/// At most this many remaining tokens suggest more demand than the limit admits. A steady legal caller leaves a bucket full,
+/// but uses much of a window.
+fn overload_mark(limit: &Limit) -> u64 {
+    match limit.algorithm() {
+        Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
+            limit.cap() / 2
+        }
+        Algorithm::FixedWindow(_) | Algorithm::SlidingLog | Algorithm::SlidingCounter => limit.cap() / 8,
+    }
 }
