@@ -160,7 +160,7 @@ async fn warn_of_round_trips(remote: &Remote, domains: &[Domain]) {
         && cluster.get_ref().members.windows(2).any(|pair| pair[0].region != pair[1].region)
     {
         output::note(format!(
-            "warning: {}: with lease: never or a shaper, most checks take a round trip to another region; \
+            "warning: {}: with lease: never, a shaper or a concurrency limit that fails closed, most checks take a round trip to another region; \
              allow for that in callers' timeouts, or set scope: region",
             names.join(", ")
         ));
