@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use leasehold_tests::bound::{Bound, charged_within};
 use leasehold_tests::cluster::{Plan, TestCluster};
-use leasehold_tests::load::{Running, Source};
+use leasehold_tests::load::{Answer, Running, Source};
 use leasehold_tests::machine::{Permit, speed_goal};
-use leasehold_tests::{Deadline, Timeline};
+use leasehold_tests::{Deadline, Http, Timeline};
 use tokio::task::JoinSet;
 
 use super::LEASE_EXPIRY;
@@ -49,7 +49,7 @@ const DOWN_FOR: Duration = Duration::from_secs(1);
 const PAUSED_FOR: Duration = Duration::from_secs(6);
 const CUT_OFF_FOR: Duration = Duration::from_secs(4);
 
-/// Enough consecutive checks to take a lease, which is returned after two idle seconds.
+/// Enough consecutive checks for a lease that outlasts them.
 const BEFORE_IDLING: usize = 20;
 
 /// The length of the measurement after recovery.
@@ -99,6 +99,23 @@ struct SidecarFaults {
     lost_returns: u64,
 }
 
+/// Makes a sidecar hold a lease, which it returns after two idle seconds. Under the other rules it may hold nothing, because their
+/// counters are used up or have no owner.
+async fn take_idle_lease(sidecar: &Http, value: usize) {
+    let deadline = Deadline::after(SETTLES_WITHIN);
+    loop {
+        let mut last = Answer::Failed;
+        for _ in 0..BEFORE_IDLING {
+            last = send_check(sidecar, "idle", value).await;
+        }
+        if last == Answer::Admitted(Source::Lease) {
+            return;
+        }
+        assert!(!deadline.passed(), "the sidecar took no lease: {last:?}");
+        tokio::time::sleep(DOWN_FOR / 10).await;
+    }
+}
+
 /// Kills, pauses and partitions sidecars in rotation, until `ends` has passed and at least one return was lost.
 async fn inject_sidecar_faults(fleet: &mut Fleet, ends: Deadline) -> SidecarFaults {
     let mut faults = SidecarFaults::default();
@@ -107,16 +124,15 @@ async fn inject_sidecar_faults(fleet: &mut Fleet, ends: Deadline) -> SidecarFaul
     let last = Deadline::after(ends.left() + 3 * SETTLES_WITHIN);
     while !ends.passed() || faults.lost_returns == 0 {
         assert!(!last.passed(), "no partitioned sidecar returned tokens: {faults:?}");
-        fleet.replace(next()).await;
+        let killed = next();
+        take_idle_lease(&fleet.http(killed), 1).await;
+        fleet.replace(killed).await;
         let paused = next();
         fleet.pause(paused);
         tokio::time::sleep(PAUSED_FOR).await;
         fleet.resume(paused);
         let partitioned = next();
-        let http = fleet.http(partitioned);
-        for _ in 0..BEFORE_IDLING {
-            send_check(&http, "idle", 0).await;
-        }
+        take_idle_lease(&fleet.http(partitioned), 0).await;
         fleet.cut_off(partitioned);
         let before = fleet.returned_tokens(partitioned).await;
         tokio::time::sleep(CUT_OFF_FOR).await;
