@@ -8,6 +8,7 @@ use std::mem;
 use std::sync::Arc;
 
 use leasehold_limit::{Algorithm, Decision, Limit, Operation, Outstanding, State, TokenRequest};
+use leasehold_model::hash::PrehashedMap;
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use leasehold_shard::Bounds;
 use parking_lot::{Mutex, MutexGuard};
@@ -66,8 +67,8 @@ struct Estimate {
 /// Two generations approximate least-recently-used order: using a counter moves it to `recent`.
 #[derive(Debug, Default)]
 struct Stripe {
-    recent: BTreeMap<Key, Counter>,
-    older: BTreeMap<Key, Counter>,
+    recent: PrehashedMap<Key, Counter>,
+    older: PrehashedMap<Key, Counter>,
     recent_bytes: usize,
 }
 

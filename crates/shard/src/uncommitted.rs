@@ -12,6 +12,7 @@ use std::mem;
 
 use leasehold_lease::recall::Recalls;
 use leasehold_limit::{Algorithm, CommitMode, Decision, Limit, Operation, State};
+use leasehold_model::hash::PrehashedMap;
 use leasehold_model::planted::write_behind::{self as planted, Bug};
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
@@ -23,11 +24,15 @@ use crate::{Acquire, Batch, Charge, Command, Demand, LimitSpec, Refusal, Reply, 
 
 /// Charges that wait for an entry. At the bound, checks commit first.
 const CHARGES_MAX: usize = 8 << 10;
+/// The table of counters shrinks once it has room for this many times those of one entry.
+const CAPACITY_SLACK: usize = 8;
+/// A smaller entry counts as one of this many counters.
+const CAPACITY_KEPT: usize = 64;
 
 /// The usage that a leader has admitted from memory but not yet committed.
 #[derive(Clone, Debug, Default)]
 pub struct Uncommitted {
-    counters: BTreeMap<Key, Counter>,
+    counters: PrehashedMap<Key, Counter>,
     /// What the next entry will carry.
     usage: Usage,
     /// The counters that the commands in flight name.
@@ -226,6 +231,7 @@ impl Uncommitted {
     /// fate is unknown.
     pub fn start_entry(&mut self, batch: &Batch) -> Usage {
         self.in_flight = batch.commands.iter().flat_map(Command::keys).collect();
+        #[expect(clippy::iter_over_hash_type, reason = "each counter is changed by itself")]
         for counter in self.counters.values_mut() {
             counter.in_flight = mem::take(&mut counter.queued);
         }
@@ -241,11 +247,15 @@ impl Uncommitted {
     pub fn applied(&mut self) {
         self.in_flight.clear();
         self.reserved.clear();
-
+        let used = self.counters.len();
         self.counters.retain(|_, counter| {
             counter.in_flight = 0;
             counter.queued > 0
         });
+        // Steady load keeps its table, and a burst's is freed.
+        if self.counters.capacity() > CAPACITY_SLACK * used.max(CAPACITY_KEPT) {
+            self.counters.shrink_to(used);
+        }
     }
 
     /// The counter as of `at`, if it is ahead of the log under this limit.

@@ -12,13 +12,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use leasehold_model::hash::{PrehashedMap, combine_hashes};
 use siphasher::sip::SipHasher13;
 
 use super::normalize::{NormalizedAttributes, values_named};
 use super::packed::{PackedRules, to_u32, to_usize_range};
 use super::pattern::{Matcher, supernet, value_as_network};
 use super::route::segments;
-use super::table::{PrehashedMap, combine_hashes};
 use super::{Matched, Pattern, Rule};
 use crate::check::Attribute;
 

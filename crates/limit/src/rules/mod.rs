@@ -29,7 +29,6 @@ mod route;
 mod rule;
 mod shard_with; // Stores a rule's counters on the shards of another rule's.
 mod since;
-mod table;
 mod unnamed_rule;
 mod warnings;
 mod yaml;

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leasehold_model::hash::PrehashedMap;
 use leasehold_model::{Key, RulesVersion, Stamp};
 
-use super::table::PrehashedMap;
 use super::{Domain, Matched, Rule, RuleBook};
 
 /// Beyond this many changed overrides of a domain, all its limits count as changed.

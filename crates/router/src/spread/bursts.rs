@@ -1,11 +1,11 @@
 //! Counts a node's multi-shard requests in flight for each counter, and lets them share a preview of it.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::hash_map::Entry;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use leasehold_model::Key;
+use leasehold_model::hash::PrehashedMap;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
@@ -18,7 +18,7 @@ const PREVIEW_LIFETIME: Duration = Duration::from_millis(100);
 pub(super) type Preview = BoxFuture<'static, Option<u64>>;
 
 #[derive(Default)]
-pub(crate) struct Bursts(Mutex<BTreeMap<Key, Burst>>);
+pub(crate) struct Bursts(Mutex<PrehashedMap<Key, Burst>>);
 
 #[derive(Default)]
 struct Burst {

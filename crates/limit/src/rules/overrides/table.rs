@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use leasehold_model::Key;
+use leasehold_model::hash::PrehashedMap;
 
 use crate::rules::pattern::{supernet, value_as_network};
-use crate::rules::table::PrehashedMap;
 use crate::rules::{Escrow, Restriction};
 use crate::{Limit, RuleKeys};
 
