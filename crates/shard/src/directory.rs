@@ -115,11 +115,13 @@ impl Directory {
         Some(entry)
     }
 
-    /// The entry of the smallest key that isn't below `key`.
-    pub(crate) fn first_at_or_after(&self, key: Key) -> Option<&Entry> {
+    /// The entries from `key` on, in key order, as far as they share a bucket. Empty only if there are none at all.
+    pub(crate) fn run_from(&self, key: Key) -> &[Entry] {
         let (leaf, Ok(i) | Err(i)) = self.find(key);
-        let later = || self.buckets_from(leaf).skip(1).find_map(|bucket| bucket.first());
-        self.buckets[leaf].get(i).or_else(later)
+        match &self.buckets[leaf][i..] {
+            [] => self.buckets_from(leaf).skip(1).find(|bucket| !bucket.is_empty()).map_or(&[], |run| run),
+            run => run,
+        }
     }
 
     /// Changes the selected entries in place, in no particular order. A bucket without any stays shared with clones.

@@ -6,6 +6,7 @@
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Stamp};
 
+use crate::table::Counter;
 use crate::{Refusal, Reply, Shard};
 
 /// Counters scanned per key in a command. Each key adds at most one counter, so the sweep outpaces any flood.
@@ -35,17 +36,24 @@ impl Shard {
     }
 
     /// Scans up to `count` counters from the cursor. At the end of the key space it resets the cursor and stops.
-    fn sweep(&mut self, count: usize, at: Stamp) {
-        for _ in 0..count {
-            let Some(counter) = self.table.first_at_or_after(self.cursor) else {
+    fn sweep(&mut self, mut count: usize, at: Stamp) {
+        while count > 0 {
+            let (mut last, mut is_fresh) = (None, false);
+            for Counter { key, limit: id, state } in self.table.run_from(self.cursor).take(count) {
+                let state = self.after_lease_expiry(key, &self.limits.get(id).spec.limit, state, at);
+                is_fresh = self.is_fresh(key, id, state.get(), at)
+                    || (planted::is(Bug::NonFreshEvicted) && !self.is_leased(key));
+                (last, count) = (Some(key), count - 1);
+                if is_fresh {
+                    break;
+                }
+            }
+            let Some(key) = last else {
                 self.cursor = Key::MIN;
                 return;
             };
-            let (key, id) = (counter.key, counter.limit);
-            let state = self.after_lease_expiry(key, &self.limits.get(id).spec.limit, counter.state, at);
-            let fresh = self.is_fresh(key, id, state.get(), at);
             self.cursor = Key::from_u128(key.to_u128().wrapping_add(1));
-            if fresh || (planted::is(Bug::NonFreshEvicted) && !self.is_leased(key)) {
+            if is_fresh {
                 self.drop_expired_leases(key, at);
                 self.drop_counter(key);
             }

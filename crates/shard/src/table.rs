@@ -97,9 +97,9 @@ impl Table {
         self.directory.get(key).map(|entry| self.read(entry))
     }
 
-    /// The counter of the smallest key that isn't below `key`.
-    pub(crate) fn first_at_or_after(&self, key: Key) -> Option<Counter<'_>> {
-        self.directory.first_at_or_after(key).map(|entry| self.read(entry))
+    /// Some of the next counters from `key` on, in key order. Empty only if there are none.
+    pub(crate) fn run_from(&self, key: Key) -> impl Iterator<Item = Counter<'_>> {
+        self.directory.run_from(key).iter().map(|entry| self.read(entry))
     }
 
     /// All counters, in key order.

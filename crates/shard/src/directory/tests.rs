@@ -64,8 +64,9 @@ fn check(ops: Vec<Op>) {
                 assert!(directory.get_mut(key).is_none());
             }
             Op::FirstAtOrAfter(key) => {
-                let first = model.range(key..).next().map(|(key, _)| *key);
-                assert_eq!(directory.first_at_or_after(key).map(|e| e.key), first);
+                let run: Vec<_> = directory.run_from(key).iter().map(|e| e.key).collect();
+                let expected = model.range(key..).take(run.len().max(1)).map(|(key, _)| *key);
+                assert_eq!(run, expected.collect::<Vec<_>>());
             }
         }
     }
