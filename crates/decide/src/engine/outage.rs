@@ -167,12 +167,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
     ) -> Result<PlanStatus, CheckError> {
         // If all limits fail open, the counters decide at the deadline. A request that they admit then must stay charged.
         let at = deadline.0.filter(|_| !plan.fails_closed()).unwrap_or_else(Instant::now);
-        let mut refusal = None;
-        let _pending = self.pending_costs.try_add(plan.demands(), |costs| {
-            refusal = self.refusal_beside(plan, costs, at);
-            refusal.is_none()
-        });
-        let Some((key, refusal)) = refusal else {
+        let pending =
+            self.pending_costs.try_add(plan.demands(), |costs| self.refusal_beside(plan, costs, at));
+        let Err((key, refusal)) = pending else {
             return self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await;
         };
         let rolling_back = &Planner { fails_closed: true, ..*planner };
@@ -205,9 +202,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let for_owners = deadline.left(Instant::now()) / 4;
         let can_run_out = (fallback.has_reserve() || fallback.has_best_effort()) && !fallback.only_peeks();
         while can_run_out && deadline.left(Instant::now()) > for_owners && fits(&BTreeMap::new()) {
-            let added = self.pending_costs.try_add(fallback.demands(), fits);
-            if added.is_some() {
-                return added;
+            if let Ok(added) =
+                self.pending_costs.try_add(fallback.demands(), |costs| (!fits(costs)).then_some(()))
+            {
+                return Some(added);
             }
             sleep(PENDING_POLL).await;
         }

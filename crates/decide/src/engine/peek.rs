@@ -4,6 +4,7 @@
 
 use leasehold_limit::Decision;
 use leasehold_model::RequestId;
+use leasehold_shard::Acquired;
 
 use super::{Engine, PlanStatus, decisions_of, is_at_key_limit};
 use crate::deadline::{CallResult, Deadline};
@@ -39,9 +40,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         let Some(mut previewed) = decisions_of(result) else { return Ok(PlanStatus::Done) };
         if plan.only_peeks() {
-            let decisions = &mut previewed.acquired.decisions;
+            let Acquired { admitted, decisions, .. } = &mut previewed.acquired;
             let (peeks, trials) = decisions.split_at(plan.demands().len().min(decisions.len()));
-            let at_key_bound = self.demands_at_key_bound(plan, peeks, trials, deadline).await?;
+            let at_key_bound = if *admitted && plan.can_fail_at_key_bound() {
+                self.demands_at_key_bound(plan, peeks, trials, deadline).await?
+            } else {
+                Vec::new()
+            };
             decisions.truncate(plan.demands().len());
             plan.record_decisions(&previewed);
             plan.mark_at_key_bound(&at_key_bound);
@@ -69,9 +74,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let has_room = |index: usize| {
             trials.get(index).is_some_and(|trial| trial.granted > 0 || *trial == Decision::NOT_EVALUATED)
         };
-        let is_refused =
-            peeks.iter().zip(plan.demands()).any(|(peek, demand)| !peek.allowed && !demand.shadow);
-        if is_refused || !plan.can_fail_at_key_bound() || new.clone().all(has_room) {
+        if new.clone().all(has_room) {
             return Ok(Vec::new());
         }
         let new: Vec<_> = new.collect();

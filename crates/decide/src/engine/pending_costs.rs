@@ -20,21 +20,21 @@ impl PendingCosts {
         Self(Mutex::new(BTreeMap::new()))
     }
 
-    /// Adds the costs of `demands` if `fits` accepts those that are pending.
-    pub(super) fn try_add(
+    /// Adds the costs of `demands`, unless those that are pending lead to a `refusal`.
+    pub(super) fn try_add<E>(
         &self,
         demands: &[Demand],
-        fits: impl FnOnce(&BTreeMap<Key, u64>) -> bool,
-    ) -> Option<PendingGuard<'_>> {
+        refusal: impl FnOnce(&BTreeMap<Key, u64>) -> Option<E>,
+    ) -> Result<PendingGuard<'_>, E> {
         let mut costs = self.0.lock();
-        if !fits(&costs) {
-            return None;
+        if let Some(refusal) = refusal(&costs) {
+            return Err(refusal);
         }
         for demand in demands {
             let cost = costs.entry(demand.key).or_default();
             *cost = cost.saturating_add(demand.ask.max);
         }
-        Some(PendingGuard { costs: self, demands: demands.to_vec() })
+        Ok(PendingGuard { costs: self, demands: demands.to_vec() })
     }
 }
 
