@@ -112,3 +112,24 @@ fn the_refund_of_a_refused_check_credits_nothing_in_another_region() {
         expect(usage == [200], (limits, is_cut, is_blocked, gap_ms, cost, places, usage))
     });
 }
+
+#[test]
+fn a_retry_that_gets_another_regions_reply_gives_up_its_claim() {
+    sweep(40, async |mut rng| {
+        let (regions, cost, algorithm) = (rng.pick(&[2, 3]), rng.pick(&[2, 50]), rng.pick(&ALGORITHMS));
+        let strict = format!("limit: {}/day, algorithm: {algorithm}, on_unavailable: deny", 2 * cost);
+        let limits = [strict.as_str(), "limit: 9000/day"];
+        let world = World::new(regions, rng.below(u64::MAX), &rules(&limits[..=rng.index(2)]));
+        let (first, next_cost) = (rng.index(regions), rng.pick(&[1, cost]));
+        pause(2_000).await;
+        let mut answers = vec![world.send(first, &with_id(cost)).await];
+        answers.push(world.send((first + 1) % regions, &with_id(cost)).await);
+        // If both regions have admitted it, one has undone that by now.
+        pause(300 + rng.below(200)).await;
+
+        answers.push(world.send(first, &Call::check("a", next_cost)).await);
+
+        let described: Vec<_> = answers.iter().map(describe).collect();
+        expect(answers.iter().all(|answer| answer.is_allowed()), (regions, strict, next_cost, described))
+    });
+}

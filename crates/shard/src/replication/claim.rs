@@ -111,6 +111,11 @@ impl OwnClaim {
         self.claiming_since.get_or_insert(at);
     }
 
+    /// Ends the wait without an admission in this region.
+    pub(super) const fn end_wait(&mut self) {
+        (self.is_waiting, self.is_unserved) = (false, false);
+    }
+
     /// Resumes the wait of a retry whose charge is rolled back. It may have lacked only another counter's claim.
     pub(super) fn roll_back(&mut self, charged_at: Stamp) {
         if self.retry_gap > Nanos::ZERO && self.requested_at == charged_at {

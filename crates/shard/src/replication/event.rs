@@ -133,6 +133,7 @@ pub struct Frame {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ClaimRequest {
     pub(super) spec: Arc<LimitSpec>,
+    /// 0: it no longer waits.
     pub(super) units: u64,
 }
 

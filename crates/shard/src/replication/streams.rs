@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use leasehold_lease::recall::{PROVISIONAL, Recalls, RefillSpeed};
 use leasehold_limit::{Algorithm, Limit, RetryAfter};
-use leasehold_model::{Key, Nanos, Stamp};
+use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
 use super::event::{Change, ClaimRequest};
 use super::refusals::Refusals;
 use super::{Exchange, Frame, PENDING_RETRY, Replication, Topology, is_pending, units_that_must_fit};
-use crate::{Acquire, Command, LimitSpec, Reply, Shard};
+use crate::{Acquire, Command, Demand, LimitSpec, Reply, Shard};
 
 /// The shortest time between two frames to a peer. Each costs the peer a commit.
 const SEND_INTERVAL: Nanos = Nanos::from_millis(20);
@@ -62,6 +62,8 @@ pub struct Streams {
     inbox: Vec<(Stamp, Frame)>,
     /// The tokens to claim for requests that a strict limit left *pending*: waiting for other regions.
     claim_requests: BTreeMap<Key, ClaimRequest>,
+    /// The caller's id of the request that began a wait, if no other has joined it.
+    sole_claimants: BTreeMap<Key, RequestId>,
     outbox: Vec<(u8, Frame)>,
     has_new_input: bool,
 }
@@ -182,7 +184,7 @@ impl Streams {
                 if let Some(spec) = spec.filter(|spec| spec.limit.is_strict()) {
                     let per_second = lease.ask.rate.0 / 1_000;
                     leased.retry_after =
-                        Some(self.request_claim(shard, lease.ask.key, spec, (1, per_second), at));
+                        Some(self.request_claim(shard, (lease.ask.key, None), spec, (1, per_second), at));
                 }
             }
             _ => {}
@@ -199,6 +201,10 @@ impl Streams {
         at: Stamp,
     ) {
         let Reply::Acquired(acquired) = reply else { return };
+        let is_repeated_admission = acquired.admitted && acquired.at < at;
+        if is_repeated_admission && acquire.id.is_some_and(|id| shard.is_charged_in_other_region(id)) {
+            self.withdraw_claims(shard, acquire);
+        }
         for (demand, decision) in acquire.demands.iter().zip(&mut acquired.decisions) {
             if let Some(spec) =
                 demand.spec(limits).filter(|_| acquired.at >= at && is_pending(limits, demand, decision))
@@ -212,8 +218,9 @@ impl Streams {
                     ))
                 });
                 let per_second = self.refusals.per_second(demand.key, at);
+                let callers_id = acquire.id.filter(|_| acquire.remember_denial);
                 decision.retry_after =
-                    Some(self.request_claim(shard, demand.key, spec, (units, per_second), at));
+                    Some(self.request_claim(shard, (demand.key, callers_id), spec, (units, per_second), at));
             }
         }
     }
@@ -277,12 +284,15 @@ impl Streams {
     fn request_claim(
         &mut self,
         shard: &Shard,
-        key: Key,
+        (key, callers_id): (Key, Option<RequestId>),
         spec: &LimitSpec,
         (units, demand_per_second): (u64, u64),
         at: Stamp,
     ) -> RetryAfter {
         let (guard, (context, _)) = (shard.replication.guards.get(&key), shard.guard_context(key, spec, at));
+        let is_first = !guard.is_some_and(|guard| guard.own_claim.expects_retry(at))
+            && !self.claim_requests.contains_key(&key);
+        self.note_claimant(key, callers_id, is_first);
         if !guard.is_some_and(|guard| guard.own_claim.is_waiting_for(units, at))
             && self.claim_requests.len() < CLAIM_REQUESTS_MAX
         {
@@ -290,7 +300,8 @@ impl Streams {
                 .claim_requests
                 .entry(key)
                 .or_insert_with(|| ClaimRequest { spec: Arc::new(spec.clone()), units });
-            request.units = request.units.max(units);
+            // A withdrawal goes first, and this request claims with its next poll.
+            request.units = if request.units == 0 { 0 } else { request.units.max(units) };
             self.has_new_input = true;
         }
         let token_time = Nanos(spec.limit.period().0 / spec.limit.n().max(1)).max(Nanos(1));
@@ -308,6 +319,28 @@ impl Streams {
             (true, false) if is_contended && is_over_limit => CONTENDED_RETRY,
             (false, _) if is_used_up || (is_contended && (is_low || is_over_limit)) => CONTENDED_RETRY,
             _ => PROVISIONAL,
+        }
+    }
+
+    /// Notes which request waits for a counter's claim, as long as it is the only one.
+    fn note_claimant(&mut self, key: Key, id: Option<RequestId>, is_first: bool) {
+        if self.sole_claimants.len() >= CLAIM_REQUESTS_MAX {
+            self.sole_claimants.clear();
+        }
+        let known = self.sole_claimants.remove(&key);
+        self.sole_claimants.extend(id.filter(|_| is_first || known == id).map(|id| (key, id)));
+    }
+
+    /// For a retry that another region has admitted. Its claims would hold up that region's next requests for longer than they wait.
+    fn withdraw_claims(&mut self, shard: &Shard, acquire: &Acquire) {
+        for Demand { key, .. } in &acquire.demands {
+            if self.sole_claimants.get(key) == acquire.id.as_ref()
+                && let Some(guard) = shard.replication.guards.get(key)
+                && self.sole_claimants.remove(key).is_some()
+            {
+                self.claim_requests.insert(*key, ClaimRequest { spec: Arc::clone(&guard.spec), units: 0 });
+                self.has_new_input = true;
+            }
         }
     }
 

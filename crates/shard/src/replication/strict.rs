@@ -128,9 +128,12 @@ impl Shard {
             && !self.replication.guards.get(&ask.key).is_some_and(|guard| guard.own_claim.is_active(at))
     }
 
-    /// Records that a pending request waits for a claim.
+    /// Records that a pending request waits for a claim, or no longer does.
     pub(super) fn note_claim_request(&mut self, key: Key, request: &ClaimRequest, at: Stamp) {
-        self.with_guard(key, &request.spec, at, |guard, _| guard.own_claim.wait_for(request.units, at));
+        self.with_guard(key, &request.spec, at, |guard, _| match request.units {
+            0 => guard.own_claim.end_wait(),
+            units => guard.own_claim.wait_for(units, at),
+        });
     }
 
     /// How many of the units that were just admitted no claim covers.
