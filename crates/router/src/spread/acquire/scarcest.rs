@@ -1,7 +1,8 @@
 //! Sends a burst first to the part with the least *room*: the number of such requests that it admits.
 //!
 //! The other parts then get only what they have room for. In any other order, the requests that are going to be refused would
-//! hold a shared limit's tokens until their rollbacks, and other callers would be refused.
+//! hold a shared limit's tokens until their rollbacks, and other callers would be refused. Under a strict limit a single large
+//! request is a burst too, because its claim outlasts a rollback.
 //!
 //! Invariant: only a part that is known to have more room is moved back. Shapers have [their own order](super::shapers).
 
@@ -41,17 +42,25 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         may_reorder.then(|| self.router.0.bursts.join(weights))
     }
 
-    /// The first part that has a burst, if a later one has other requests in flight too.
+    /// The first part that has a burst, if a later one is contested too.
     pub(super) fn first_with_burst(&self, bursts: &BurstGuard<'_>) -> Option<usize> {
-        let has_ahead =
-            |part, weight| charges(part).any(|(demand, _)| bursts.weight_ahead(demand.key) >= weight);
-        let first = self.parts.iter().position(|part| has_ahead(part, BURST_WEIGHT))?;
-        self.parts[first + 1..].iter().any(|part| has_ahead(part, 1)).then_some(first)
+        let has_burst = |part| {
+            charges(part).any(|(demand, _)| bursts.weight_ahead(demand.key) >= BURST_WEIGHT)
+                || claims_much(part)
+        };
+        let first = self.parts.iter().position(has_burst)?;
+        let mut later = self.parts[first + 1..].iter().flat_map(charges);
+        later.any(|(demand, _)| self.is_contested(demand, bursts)).then_some(first)
+    }
+
+    /// Whether the room of a counter is worth a preview: other requests may take it, or a claim is at stake.
+    fn is_contested(&self, demand: &Demand, bursts: &BurstGuard<'_>) -> bool {
+        bursts.weight_ahead(demand.key) > 0 || self.parts.iter().rev().skip(1).any(claims_much)
     }
 
     /// Reorders the parts from `first` on.
     pub(super) async fn put_scarcest_first(&mut self, first: usize, bursts: &BurstGuard<'_>) {
-        self.remaining = self.preview_busy_counters(first, bursts).await;
+        self.remaining = self.preview_contested_counters(first, bursts).await;
         let (parts, remaining) = (&mut self.parts[first..], &self.remaining);
         let rooms: Vec<_> = parts
             .iter()
@@ -75,10 +84,10 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         others.all(|part| room(part, &self.remaining).map_or_else(|| is_ample(part), |room| room > least))
     }
 
-    async fn preview_busy_counters(&self, first: usize, bursts: &BurstGuard<'_>) -> Remaining {
+    async fn preview_contested_counters(&self, first: usize, bursts: &BurstGuard<'_>) -> Remaining {
         let (host, mut previews) = (self.router.host(), Vec::new());
         for part in &self.parts[first..] {
-            for (demand, _) in charges(part).filter(|(demand, _)| bursts.weight_ahead(demand.key) > 0) {
+            for (demand, _) in charges(part).filter(|(demand, _)| self.is_contested(demand, bursts)) {
                 let preview = bursts.preview(demand.key, host.now(), || self.read_remaining(part, demand));
                 previews.push(preview.map(|tokens| Some((demand.key, tokens?))));
             }
@@ -108,6 +117,11 @@ pub(super) fn charges(part: &Part) -> impl Iterator<Item = (&Demand, &Limit)> {
     taking.filter_map(|demand| Some((demand, &demand.spec(&part.limits)?.limit))).filter(|(_, limit)| {
         matches!(limit.operation(), Operation::Check | Operation::CheckWithin(_) | Operation::Overdraw)
     })
+}
+
+/// Whether the part may claim as much of a strict limit from other regions as a burst takes.
+fn claims_much(part: &Part) -> bool {
+    charges(part).any(|(demand, limit)| limit.is_strict() && weight(demand, limit) == BURST_WEIGHT)
 }
 
 fn weight(demand: &Demand, limit: &Limit) -> u64 {
