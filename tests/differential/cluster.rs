@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use leasehold_control::{self as control, ClusterId, Control, FeatureLevels, NodeRecord};
@@ -38,6 +38,8 @@ pub(crate) struct Cluster {
     pub(crate) entries: AtomicU64,
     /// How long a commit takes.
     pub(crate) commit_ms: AtomicU64,
+    /// Whether leaders are told that their commits are slow for lack of CPU.
+    pub(crate) is_cpu_scarce: AtomicBool,
     /// How long a message takes from a node to its sidecar.
     pub(crate) reply_ms: AtomicU64,
     pub(crate) notices: Vec<broadcast::Sender<Notice>>,
@@ -104,6 +106,7 @@ impl Cluster {
         };
         let cluster = Arc::new(Self {
             commit_ms: 1.into(),
+            is_cpu_scarce: false.into(),
             reply_ms: 0.into(),
             entries: AtomicU64::new(0),
             regions,
@@ -211,6 +214,7 @@ impl Cluster {
         loop {
             let polled = self.serve(id, |leader, replica| {
                 leader.set_topology(topology);
+                leader.set_cpu_scarce(self.is_cpu_scarce.load(Relaxed));
                 leader.set_round(START.after(Nanos::from_millis(30 * self.node_of(id) as u64)));
                 (leader.poll(replica), replica.term)
             });

@@ -57,13 +57,16 @@ fn keys_that_fit_the_allowance_take_few_leases_and_commits() {
     }
 }
 
-/// The allowance is one token. Where commits are fast, its checks wait for them instead, which takes fewer entries.
+/// The allowance is one token. Where commits are fast or CPU is scarce, its checks wait for them instead, which takes fewer entries.
 #[test]
 fn on_a_slow_disk_a_busy_counter_is_flushed_before_its_next_check() {
-    for (commit_ms, waited_max, entries_max) in [(1, 75, 120), (COMMIT_MS, 5, 180)] {
+    for (commit_ms, is_cpu_scarce, waited_max, entries_max) in
+        [(1, false, 75, 120), (COMMIT_MS, true, 75, 120), (COMMIT_MS, false, 5, 180)]
+    {
         let (waited, entries) = simulate(async {
             let world = World::new(1, 1, &rules(&["limit: 1000/hour"]));
             world.cluster.commit_ms.store(commit_ms, Relaxed);
+            world.cluster.is_cpu_scarce.store(is_cpu_scarce, Relaxed);
             // 25 a second, which is too few for a lease at any of the processes.
             let waits = async |nth: usize| {
                 pause(40 * nth as u64).await;

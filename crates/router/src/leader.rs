@@ -106,6 +106,7 @@ pub struct Leader<T> {
     wants_flush: bool,
     /// Whether the last entry took [`SLOW_COMMIT`].
     is_slow: bool,
+    is_cpu_scarce: bool,
     lockouts: PendingLockouts,
     registrations: Registrations,
     recalls: Recalls,
@@ -164,6 +165,7 @@ impl<T> Leader<T> {
             busy: BusyCounters::default(),
             wants_flush: false,
             is_slow: false,
+            is_cpu_scarce: false,
             lockouts: PendingLockouts::default(),
             registrations: Registrations::default(),
             recalls: Recalls::default(),
@@ -265,6 +267,11 @@ impl<T> Leader<T> {
     /// Aligns the flushes of usage with `flush_round`. Shards that flush together share their messages and disk syncs.
     pub const fn set_round(&mut self, flush_round: Stamp) {
         self.flush_round = Some(flush_round);
+    }
+
+    /// While CPU is scarce, that is why commits are slow. Early flushes would make them slower, and are left out.
+    pub const fn set_cpu_scarce(&mut self, is_scarce: bool) {
+        self.is_cpu_scarce = is_scarce;
     }
 
     /// What the entry in flight carries about other regions.

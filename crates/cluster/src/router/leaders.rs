@@ -393,6 +393,7 @@ impl Leaders {
             let poll = move |leader: &mut Leader<ReplySender>, replica: Replica<'_>| {
                 leader.set_refill(led.group.shard().and_then(|shard| confirmed.lease(shard, replica.at)));
                 leader.set_topology(topology);
+                leader.set_cpu_scarce(self.local_groups.runner.is_cpu_scarce());
                 // All shards flush in the same round, so that they share messages and disk syncs.
                 let flush_at = replica
                     .at

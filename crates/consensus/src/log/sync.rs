@@ -37,9 +37,13 @@ impl Overlap {
     pub(super) const SYNCS_MAX: usize = 1 + JOURNALS;
 
     pub(super) fn syncs_max(&self) -> usize {
-        let has_spare_cpu = self.scheduling_delay.load(Relaxed) <= SCHEDULING_DELAY_MAX.0;
-        let overlaps = self.is_enabled.load(Relaxed) && self.is_disk_slow.load(Relaxed) && has_spare_cpu;
+        let overlaps =
+            self.is_enabled.load(Relaxed) && self.is_disk_slow.load(Relaxed) && !self.is_cpu_scarce();
         if overlaps { Self::SYNCS_MAX } else { 1 }
+    }
+
+    pub(super) fn is_cpu_scarce(&self) -> bool {
+        self.scheduling_delay.load(Relaxed) > SCHEDULING_DELAY_MAX.0
     }
 
     /// Notes how long a task that yielded has waited for its next turn.

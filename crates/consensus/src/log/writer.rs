@@ -112,6 +112,10 @@ impl Log {
         self.0.full.clone()
     }
 
+    pub(crate) fn is_cpu_scarce(&self) -> bool {
+        self.0.overlap.is_cpu_scarce()
+    }
+
     pub(crate) fn lost_writes(&self) -> &LostWrites {
         &self.0.lost_writes
     }

@@ -368,6 +368,12 @@ impl Runner {
         self.0.has_early_appends.store(true, Ordering::Relaxed);
     }
 
+    /// Whether recent log writes have waited for CPU, so that optional entries would delay the others.
+    #[must_use]
+    pub fn is_cpu_scarce(&self) -> bool {
+        self.0.log.is_cpu_scarce()
+    }
+
     /// The time until the heartbeats of all groups. A shard that has just sent an entry skips its own.
     #[must_use]
     pub fn until_heartbeat(&self) -> Nanos {

@@ -32,7 +32,10 @@ impl<T> Leader<T> {
         if self.uncommitted.queued().len() > queued {
             self.note_check(at);
         }
-        if self.is_slow && matches!(&reply, Some(Reply::Acquired(acquired)) if acquired.admitted) {
+        if self.is_slow
+            && !self.is_cpu_scarce
+            && matches!(&reply, Some(Reply::Acquired(acquired)) if acquired.admitted)
+        {
             for charge in &self.uncommitted.queued()[queued..] {
                 self.wants_flush |=
                     self.uncommitted.has_used_allowance(charge) && self.busy.note(charge.key, at);
