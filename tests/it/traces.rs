@@ -28,6 +28,7 @@ domain: api
 limits:
   - { name: exact, when: { kind: exact }, per: [user], limit: 1000/min, lease: never }
   - { name: leased, when: { kind: leased }, per: [user], limit: 1000/min }
+  - { name: yearly, when: { kind: yearly }, per: [user], limit: 100000/8760h }
 ";
 
 fn trace(number: u32) -> String {
@@ -139,10 +140,10 @@ async fn a_sidecars_trace_continues_on_its_node() {
         assert_eq!(find_span(&spans, "http check").of.0, "leasehold-edge");
         assert_eq!(find_span(&spans, "lend").of.0, "leasehold-node");
     }
-    // Checks served from a lease make no call to the node. Send them back to back, so that the lease is not returned as
-    // idle.
+    // Checks served from a lease make no call to the node. A yearly limit is leased from four checks a second, which a busy
+    // machine still sends.
     for number in 3..60 {
-        traced_check(edge.clients, "leased", SECRET, &traceparent(number, "01")).await;
+        traced_check(edge.clients, "yearly", SECRET, &traceparent(number, "01")).await;
     }
     collector.trace(&trace(59), |spans| is_complete(spans, &["http check", "wallet"])).await;
     let spans = collector.spans();
