@@ -50,12 +50,13 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         };
         let first = self.parts.iter().position(has_burst)?;
         let mut later = self.parts[first + 1..].iter().flat_map(charges);
-        later.any(|(demand, _)| self.is_contested(demand, bursts)).then_some(first)
+        later.any(self.is_contested(bursts)).then_some(first)
     }
 
-    /// Whether the room of a counter is worth a preview: other requests may take it, or a claim is at stake.
-    fn is_contested(&self, demand: &Demand, bursts: &BurstGuard<'_>) -> bool {
-        bursts.weight_ahead(demand.key) > 0 || self.parts.iter().rev().skip(1).any(claims_much)
+    /// Tells whether the room of a counter is worth a preview: other requests may take it, or a claim is at stake.
+    fn is_contested(&self, bursts: &BurstGuard<'_>) -> impl Fn((&Demand, &Limit)) -> bool {
+        let risks_claim = self.parts.iter().rev().skip(1).any(claims_much);
+        move |(demand, _)| risks_claim || bursts.weight_ahead(demand.key) > 0
     }
 
     /// Reorders the parts from `first` on.
@@ -86,8 +87,9 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
 
     async fn preview_contested_counters(&self, first: usize, bursts: &BurstGuard<'_>) -> Remaining {
         let (host, mut previews) = (self.router.host(), Vec::new());
+        let is_contested = self.is_contested(bursts);
         for part in &self.parts[first..] {
-            for (demand, _) in charges(part).filter(|(demand, _)| self.is_contested(demand, bursts)) {
+            for (demand, _) in charges(part).filter(|&charge| is_contested(charge)) {
                 let preview = bursts.preview(demand.key, host.now(), || self.read_remaining(part, demand));
                 previews.push(preview.map(|tokens| Some((demand.key, tokens?))));
             }
