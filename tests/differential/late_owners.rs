@@ -137,3 +137,20 @@ fn a_flood_far_from_its_owner_gets_its_rate_and_pays_only_for_that() {
         expect(legal.contains(&admitted) && used <= admitted, (rate, percent, processes, admitted, used))
     });
 }
+
+#[test]
+fn no_check_waits_for_another_region_under_a_shadow_rule() {
+    sweep(8, async |mut rng| {
+        let shadow =
+            rng.pick(&["limit: 100/min, lease: never", "limit: 100/min, algorithm: shaper, queue: 50"]);
+        let text = rules(&["limit: 600/min", &format!("{shadow}, shadow: true")]);
+        let world = World::new(3, rng.below(u64::MAX), &text);
+        pause(2_000).await;
+        for user in 0..20 {
+            let call = Call::check(&user.to_string(), 1).hurried();
+            let answer = world.send(rng.index(world.processes.len()), &call).await;
+            expect(answer.is_allowed() && !answer.degraded, (shadow, user))?;
+        }
+        Ok(())
+    });
+}

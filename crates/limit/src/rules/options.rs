@@ -80,9 +80,11 @@ impl Rule {
     pub fn consistency(&self, limit: &Limit) -> Option<Consistency> {
         if self.scope == Scope::Region {
             None
+        } else if self.shadow {
+            Some(Consistency::Eventual)
         } else if self.options.single_owner || matches!(limit.algorithm(), Algorithm::Shaper { .. }) {
             Some(Consistency::SingleOwner)
-        } else if self.on_unavailable == OnUnavailable::Allow || self.shadow {
+        } else if self.on_unavailable == OnUnavailable::Allow {
             Some(Consistency::Eventual)
         } else {
             Some(Consistency::Strict)

@@ -123,7 +123,7 @@ impl Shard {
                 self.undo_duplicate_settlement(from, event, at);
                 self.import_credit(event, units, at);
             }
-            // A shaper takes no credit, and has no concurrent charges to keep.
+            // A shaper takes no credit, and only a shadow rule has concurrent charges.
             Change::Reset { .. } if matches!(spec.limit.algorithm(), Algorithm::Shaper { .. }) => {
                 self.change_counter(key, spec, at, |limit, state, out| {
                     *state = limit.fresh_with_leases(at, out)
