@@ -37,6 +37,7 @@ mod rule_changes;
 mod shapers;
 mod sidecar;
 mod spaced;
+mod stalls;
 mod steady;
 mod streams;
 mod uncharged;

@@ -53,7 +53,6 @@ impl Deadline {
         self,
         send: impl FnOnce() -> A,
     ) -> Result<CallResult<T>, CheckError> {
-        // A request whose caller has given up must not be charged.
         if self.0.is_some_and(|deadline| deadline <= Instant::now()) {
             return Ok(CallResult::DeadlinePassed);
         }

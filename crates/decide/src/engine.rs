@@ -58,6 +58,8 @@ pub struct Engine<A, H> {
     pending_costs: PendingCosts,
     /// The tasks that settle reservations in the background.
     settlements: LazyLock<TaskTracker>,
+    /// The tasks that charge checks which have failed open unsent.
+    overdue_checks: LazyLock<TaskTracker>,
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
@@ -72,6 +74,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             best_effort: OnceLock::new(),
             pending_costs: PendingCosts::new(),
             settlements: LazyLock::new(TaskTracker::new),
+            overdue_checks: LazyLock::new(TaskTracker::new),
         }
     }
 
@@ -209,6 +212,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         request: &'a Request<'a>,
         mut options: CheckOptions<'a>,
     ) -> Result<Answer, CheckError> {
+        if let Some(order) = options.order {
+            order.had_budget.get_or_init(|| options.budget != Some(Duration::ZERO));
+        }
         // An authority that never waits decides in order anyway.
         let turn = match options.order.filter(|_| self.authority.patience().is_some()) {
             Some(order) => Box::pin(self.await_turn(order, request, &mut options)).await,

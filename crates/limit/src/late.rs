@@ -42,6 +42,13 @@ impl WhenLate {
     }
 }
 
+/// Whether a check that has failed open is still sent. A reservation is not, because its settlement could overtake it. Nor is a
+/// check under `block_for`: those of one stall arrive together, and could lock a legal caller out.
+pub fn is_sent_overdue<'a>(mut limits: impl Iterator<Item = &'a Limit> + Clone, timeout: Duration) -> bool {
+    WhenLate::of(limits.clone(), timeout) == WhenLate::Charge
+        && limits.all(|limit| limit.operation() != Operation::Hold && limit.block_for().is_none())
+}
+
 /// As [`is_short`], but allows for reservations and for owners in other regions.
 pub fn is_short_for<'a>(mut limits: impl Iterator<Item = &'a Limit>, timeout: Duration) -> bool {
     is_short(timeout)
@@ -53,4 +60,24 @@ pub fn is_short_for<'a>(mut limits: impl Iterator<Item = &'a Limit>, timeout: Du
 #[must_use]
 pub fn is_short(timeout: Duration) -> bool {
     timeout < SHORT_TIMEOUT
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_model::Nanos;
+
+    use super::*;
+    use crate::Algorithm;
+
+    #[test]
+    fn no_overdue_check_is_sent_that_fails_closed_reserves_or_could_start_a_lockout() {
+        let open = Limit::new(Algorithm::SlidingLog, 5, Nanos::from_secs(1))
+            .unwrap()
+            .with_when_late(WhenLate::Charge);
+        let is_sent_beside = |other: Limit| is_sent_overdue([&open, &other].into_iter(), Duration::ZERO);
+        assert!(is_sent_beside(open.clone()));
+        assert!(!is_sent_beside(open.clone().with_when_late(WhenLate::RollBack)));
+        assert!(!is_sent_beside(open.clone().with_operation(Operation::Hold)));
+        assert!(!is_sent_beside(open.clone().with_block_for(Nanos::from_secs(60))));
+    }
 }

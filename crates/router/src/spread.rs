@@ -17,12 +17,13 @@ mod split;
 
 use leasehold_control::FeatureLevels;
 use leasehold_limit::CommitMode;
-use leasehold_limit::late::WhenLate;
+use leasehold_limit::late::{GRACE, WhenLate, is_sent_overdue};
 use leasehold_model::ShardId;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, Command, LeaseCommand, LimitSpec, Refund, Refusal, Reply, Reset};
 
 use crate::permits::Permit;
+use crate::shard_call::ShardCall;
 use crate::shares::DividedAmongShares;
 use crate::time::timeout_at;
 use crate::uncancellable::Uncancellable;
@@ -116,6 +117,10 @@ impl<H: Host> Router<H> {
                 }
                 if rolls_back && replies == Err(RequestError::Deadline) {
                     self.roll_back_late(call, shards, deadline);
+                } else if replies == Err(RequestError::Unreached)
+                    && is_sent_overdue(call.batch().limits.iter().map(|spec| &spec.limit), timeout)
+                {
+                    self.charge_late(call);
                 }
                 replies
             }
@@ -126,6 +131,13 @@ impl<H: Host> Router<H> {
                 self.spread(batch, shards, deadline).await
             }
         }
+    }
+
+    /// Sends a check in the background that has failed open without reaching its leader.
+    fn charge_late(&self, call: ShardCall<H>) {
+        let Some(permit) = self.0.grace_permits.try_acquire() else { return };
+        let deadline = self.host().now() + GRACE;
+        self.host().spawn(Box::pin(async move { drop((call.reply(deadline).await, permit)) }));
     }
 
     /// What an acquire would be answered now. Takes and records nothing.

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use leasehold_lease::LeaseRequest;
-use leasehold_limit::late::WhenLate;
+use leasehold_limit::late::{self, WhenLate};
 use leasehold_model::{Key, Nanos, RequestId, TraceContext};
 use leasehold_shard::{Acquired, Command, Demand, LimitSpec, RefundItem, limit_index};
 use leasehold_wire::lease::{
@@ -86,6 +86,13 @@ impl Operation {
         let Self::Exact { limits, what: RequestKind::Acquire(demands) } = self else { return false };
         let outlasts = |demand: &Demand| limit_of(demand, limits).is_some_and(outlasts_deadline);
         demands.iter().any(outlasts) && demands.iter().all(|demand| outlasts(demand) || demand.ask.is_peek())
+    }
+
+    /// Whether it is a check that is [still sent](late::is_sent_overdue) after `timeout`.
+    pub(super) fn is_sent_overdue(&self, timeout: Duration) -> bool {
+        let Self::Exact { limits, what: RequestKind::Acquire(_) } = self else { return false };
+        !self.outlasts_deadline()
+            && late::is_sent_overdue(limits.iter().map(|limit| &limit.spec.limit), timeout)
     }
 
     /// The counters to which it applies `operation`.

@@ -1,12 +1,14 @@
 //! Tracks pending requests and chooses which to send next. It does no I/O and reads no clock.
 //!
-//! Invariant: a request is open until it is answered or its deadline passes, and a usage report for longer. If its connection
-//! is lost, it is resent unchanged under the same id, but only while it is open. Lease requests are deduplicated by id.
+//! Invariant: a request is open until it is answered or its deadline passes. A usage report stays open for longer, and so
+//! does an unsent check that has failed open. If its connection is lost, it is resent unchanged under the same id, but only
+//! while it is open. Lease requests are deduplicated by id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_limit::late::GRACE;
 use leasehold_model::{Nanos, RequestId};
 use leasehold_router::{OpenIds, Pending, Session};
 use leasehold_shard::Settled;
@@ -35,6 +37,8 @@ const REPORT_PAUSE: Duration = Duration::from_millis(250);
 const COPIES_END_WITHIN: Duration = Duration::from_secs(1);
 /// No report is kept beside this many open requests, so that checks have half of a stream's window after an outage.
 const KEPT_REPORTS_MAX: usize = 2 << 10;
+/// No check is kept beside this many. Under overload it would hold up those whose callers still wait.
+const KEPT_CHECKS_MAX: usize = KEPT_REPORTS_MAX / 2;
 
 /// While the primary node reaches no owner, one check in this many skips the direct streams. That node may otherwise
 /// get only the checks of a failed shard, and be wrongly abandoned.
@@ -61,8 +65,9 @@ pub(super) struct PendingRequests {
 struct OpenRequest {
     id: RequestId,
     traced: Traced,
+    queued_at: Instant,
     deadline: Instant,
-    /// `None` for a report whose caller has been answered at its deadline.
+    /// `None` once its caller has been answered at its deadline.
     responder: Option<Responder>,
     stage: Stage,
     has_generated_id: bool,
@@ -176,8 +181,16 @@ impl PendingRequests {
         let key = traced.operation.routing_key().filter(|_| !is_probe);
         let via = key.map_or(StreamChoice::Primary, |key| self.queues.route(key, now));
         let (responder, stage) = (Some(responder), Stage::First);
-        let mut open =
-            OpenRequest { id, traced, deadline, responder, stage, has_generated_id, _generated: generated };
+        let mut open = OpenRequest {
+            id,
+            traced,
+            queued_at: now,
+            deadline,
+            responder,
+            stage,
+            has_generated_id,
+            _generated: generated,
+        };
         if self.follows_kept_report(tag, &open)
             && self.may_keep(&open)
             && let Some(caller) = open.release_caller()
@@ -329,7 +342,7 @@ impl PendingRequests {
         Some((Completed { responder: responder?, outcome }, now - sent))
     }
 
-    /// Returns the responders of expired requests, which may have been applied. Only usage reports stay open, and can be resent.
+    /// Returns the responders of expired requests, which may have been applied.
     pub(super) fn take_expired(&mut self, now: Instant) -> Vec<Responder> {
         let mut responders = Vec::new();
         while let Some((_, tag)) = self.open.first_due().filter(|&(deadline, _)| deadline <= now) {
@@ -353,6 +366,9 @@ impl PendingRequests {
             if open.responder.is_some() && self.may_keep(&open) {
                 responders.extend(open.release_caller());
                 self.open.insert(tag, open.deadline, open);
+            } else if open.responder.is_some() && self.is_passing_unsent(tag, &open) {
+                responders.extend(open.responder.take());
+                self.open.insert(tag, now + GRACE, OpenRequest { deadline: now + GRACE, ..open });
             } else {
                 responders.extend(open.responder);
                 self.queues.all().any(|queue| queue.unsent.remove(&tag));
@@ -405,6 +421,13 @@ impl PendingRequests {
 
     fn may_keep(&self, open: &OpenRequest) -> bool {
         open.traced.operation.outlasts_deadline() && self.open.count() < KEPT_REPORTS_MAX
+    }
+
+    /// Whether it is an unsent check that fails open. Its caller passes, so it still has to be counted.
+    fn is_passing_unsent(&mut self, tag: u64, open: &OpenRequest) -> bool {
+        open.traced.operation.is_sent_overdue(open.deadline - open.queued_at)
+            && self.open.count() < KEPT_CHECKS_MAX
+            && self.queues.all().any(|queue| queue.unsent.contains(&tag))
     }
 
     /// Whether it refunds a counter with an earlier report that is still unconfirmed. Sent now, it could find nothing to credit.

@@ -166,7 +166,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if plan.demands().is_empty() {
             return true;
         }
-        // An answer that nobody waits for must not be charged.
+        // A check without any time gets its failure mode.
         let is_late = timing.deadline.0.is_some_and(|deadline| deadline <= timing.started);
         if is_late
             || request.request_id.is_some()
@@ -247,6 +247,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
     ) -> Result<PlanStatus, CheckError> {
         if down.is_empty() && self.record_in_background(planner, plan, deadline) {
             Ok(PlanStatus::Unreachable)
+        } else if down.is_empty() && self.charge_if_overdue(planner, plan, deadline) {
+            Ok(PlanStatus::Done)
         } else if down.is_empty()
             && plan.has_best_effort()
             && self.may_be_charged_in_part(plan, deadline)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_limit::Decision;
-use leasehold_limit::late::WhenLate;
+use leasehold_limit::late::{GRACE, WhenLate, is_sent_overdue};
 use leasehold_model::{Key, Stamp};
 use leasehold_shard::Demand;
 use tokio::time::{Instant, sleep};
@@ -24,6 +24,8 @@ use crate::{Authority, CheckError, Host, Proposal};
 /// A failure that took less than this, and less than half its timeout, needs no breaker: the authority already fails fast.
 const SLOW_FAILURE: Duration = Duration::from_millis(100);
 const PENDING_POLL: Duration = Duration::from_millis(1);
+/// Further overdue checks go uncounted, so that large batches cannot fill the owners' queues.
+const OVERDUE_CHECKS_MAX: usize = 512;
 
 /// The `best_effort` counters with their clock, which starts at wall time and never steps.
 #[derive(Debug)]
@@ -92,6 +94,31 @@ impl<A: Authority, H: Host> Engine<A, H> {
         plan.reduce_to_unconditional();
         let id = planner.request.request_id.map(|id| salted_by_operation(id, planner));
         self.propose_in_background(plan.take_proposal(id), deadline);
+        true
+    }
+
+    /// Charges a check in the background if it fails open, and its time has run out in this process. Returns whether it did.
+    pub(super) fn charge_if_overdue(
+        &self,
+        planner: &Planner<'_>,
+        plan: &mut Plan,
+        deadline: Deadline,
+    ) -> bool {
+        let (now, options) = (Instant::now(), planner.options);
+        let has_given_up = options.budget == Some(Duration::ZERO)
+            && options.order.is_none_or(|order| order.had_budget.get() != Some(&true));
+        let passes = deadline.left(now).is_zero()
+            && !has_given_up
+            && options.report_or_refund.is_none()
+            && !(plan.only_peeks() || plan.has_holds() || plan.is_refused())
+            && is_sent_overdue(plan.limits().iter().map(|spec| &spec.limit), Duration::ZERO)
+            && !self.is_refused_by_best_effort(plan);
+        if !passes || self.overdue_checks.len() >= OVERDUE_CHECKS_MAX {
+            return false;
+        }
+        let id = planner.request.request_id.map(|id| salted_by_operation(id, planner));
+        let (authority, proposal) = (Arc::clone(&self.authority), plan.take_proposal(id));
+        self.overdue_checks.spawn(async move { authority.propose(proposal, Some(now + GRACE)).await });
         true
     }
 

@@ -172,6 +172,23 @@ fn an_expired_request_is_never_resent_but_still_counts_as_in_flight() {
 }
 
 #[test]
+fn a_check_that_fails_open_before_it_is_sent_is_sent_within_the_grace_period() {
+    for (timeout_ms, stall, sent) in [(20, GRACE / 2, 1), (20, GRACE, 0), (1_000, GRACE / 2, 0)] {
+        let (mut pending, now) = pending();
+        let deadline = now + Duration::from_millis(timeout_ms);
+        let check = usage(leasehold_limit::Operation::Check, Key::MIN);
+        pending.enqueue(None, check, (now, deadline), Responder::Caller(oneshot::channel().0)).unwrap();
+        enqueue_command(&mut pending, deadline);
+
+        assert_eq!(pending.take_expired(deadline).len(), 2);
+
+        assert!(pending.take_expired(deadline + stall).is_empty());
+        let batch = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, deadline + stall);
+        assert_eq!(batch.map_or(0, |batch| batch.asks.len()), sent);
+    }
+}
+
+#[test]
 fn a_duplicate_lease_request_only_extends_the_deadline() {
     let (mut pending, now) = pending();
     enqueue_lease(&mut pending, 1, later(now, 1));
