@@ -51,6 +51,33 @@ fn a_limit_that_envoy_sends_is_answered_from_memory_unless_it_replaces_an_exact_
 }
 
 #[test]
+fn a_few_requests_a_second_are_answered_from_memory() {
+    let native = [
+        "limit: 2/s",
+        "limit: 60/min, burst: 5",
+        "limit: 100/s, burst: 5",
+        "limit: 5/s, algorithm: fixed_window",
+        "limit: 5/s, algorithm: sliding_counter",
+        "limit: 5/s, algorithm: sliding_log",
+        "limit: 5/s, block_for: 1m",
+        "limit: 10/s, on_unavailable: local, edges: 1",
+    ];
+    for text in native.map(|rule| rules(&[rule])).into_iter().chain([ratelimit::file(5, "second")]) {
+        let call = |nth: u64, _: &mut Rng| vec![Call::check(&(nth % 250).to_string(), 1)];
+        assert_eq!([0, 3].map(|process| logged(&text, process, call)), [0; 2], "{text}");
+    }
+}
+
+#[test]
+fn only_the_start_of_a_lockout_commits() {
+    for limit in ["10/s, burst: 50", "1000/hour", "10000/hour", "100k/month, algorithm: fixed_window"] {
+        let text = rules(&[&format!("limit: {limit}, block_for: 1h")]);
+        let call = |nth: u64, _: &mut Rng| vec![Call::check(&nth.to_string(), 1)];
+        assert_eq!([0, 3].map(|process| logged(&text, process, call)), [0; 2], "{limit}");
+    }
+}
+
+#[test]
 fn a_page_load_takes_no_lease() {
     let page = |nth: u64, _: &mut Rng| vec![Call::check(&nth.to_string(), 1); 6];
     assert_eq!([0, 3].map(|process| logged(&rules(&["limit: 100/s"]), process, page)), [0; 2]);

@@ -126,6 +126,23 @@ fn a_resent_check_is_not_refused_by_its_own_charge_of_a_small_limit() {
 }
 
 #[test]
+fn a_resent_check_starts_no_lockout() {
+    sweep(8, async |mut rng| {
+        let (limit, rest) = rng.pick(&[("2/s", 1), ("1000/day", 999)]);
+        let text = rules(&["limit: 10000/min", &format!("limit: {limit}, block_for: 1h")]);
+        let world = World::with_all_addresses(rng.below(u64::MAX), &text);
+        pause(500).await;
+        world.cluster.reply_ms.store(20, Relaxed);
+        let call = Call::check("a", 1);
+        tokio::join!(world.send(0, &call), async {
+            pause(10).await;
+            Fault::Reset.inject(&world, 0).await;
+        });
+        expect(world.send(0, &Call::check("a", rest)).await.is_allowed(), text)
+    });
+}
+
+#[test]
 fn calls_that_have_time_outlast_a_frozen_node() {
     sweep(8, async |rng| {
         let outcome = run(Fault::Freeze, false, rng).await;

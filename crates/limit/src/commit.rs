@@ -13,6 +13,8 @@ use crate::{Algorithm, Limit, Operation};
 const CAPACITY_DIVISOR: u64 = 10;
 /// A crash costs a counter at most what it refills in this time.
 const REFILL_MAX: Nanos = Nanos::from_secs(3);
+/// A limit of fewer than [`CAPACITY_DIVISOR`] tokens risks one if it recovers it in this time, about that of an election.
+const SMALL_RECOVERY_MAX: Nanos = Nanos::from_secs(1);
 /// The largest allowance. Busier counters are served from leases.
 const UNITS_MAX: u64 = 1_000;
 /// A window keeps a loss until it ends, so longer ones have the allowance of a long limit.
@@ -48,16 +50,26 @@ impl Limit {
     #[must_use]
     pub fn allowance(&self) -> u64 {
         let short = self.uncommitted_max();
-        let commits_first = matches!(self.algorithm(), Algorithm::SlidingLog | Algorithm::Shaper { .. })
-            || self.period() > LONG_PERIOD_MAX
+        let commits_first = self.period() > LONG_PERIOD_MAX
             || self.commit_mode() == CommitMode::WriteThrough
             || self.is_strict()
             || self.region_share().is_some();
         if short > 0 || commits_first {
-            short
-        } else {
-            let size = self.n().min(self.cap());
-            (size / LONG_DIVISOR).min((size / LARGE_DIVISOR).clamp(LONG_UNITS, UNITS_MAX))
+            return short;
+        }
+        let size = self.n().min(self.cap());
+        let long = (size / LONG_DIVISOR).min((size / LARGE_DIVISOR).clamp(LONG_UNITS, UNITS_MAX));
+        // A limit of one token would refuse every key after a crash.
+        let small = |recovery| {
+            u64::from((2..CAPACITY_DIVISOR).contains(&self.cap()) && recovery <= SMALL_RECOVERY_MAX)
+        };
+        match self.algorithm() {
+            Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => {
+                long.max(small(self.refill_time(1)))
+            }
+            Algorithm::FixedWindow(_) | Algorithm::SlidingCounter => long.max(small(self.period())),
+            Algorithm::SlidingLog => small(self.period()),
+            Algorithm::Shaper { .. } => 0,
         }
     }
 
@@ -70,14 +82,22 @@ impl Limit {
             && cost.max(1) <= self.allowance()
     }
 
-    /// Whether the units that a crash costs could start a lockout long afterwards, so that the limit must commit first.
+    /// Whether it has a lockout and commits first: it has no allowance, or a crash's charge could last for months.
     #[must_use]
-    pub fn has_slow_lockout(&self) -> bool {
-        self.block_for().is_some() && (self.period() > WINDOW_MAX || self.cap() > self.n())
+    pub fn has_exact_lockout(&self) -> bool {
+        self.block_for().is_some()
+            && (self.allowance() == 0 || self.refill_time(self.cap()) > LONG_PERIOD_MAX)
     }
 
-    /// The [allowance](Self::allowance), if a counter recovers from a crash's charge within [`UNCOMMITTED_LOSS_MAX`].
-    /// Otherwise 0.
+    /// How long a crash's charge is taken to last. A sliding counter remembers two windows. A bucket remembers until it is
+    /// full, which only a caller that stays at its rate puts off for longer.
+    #[must_use]
+    pub fn crash_charge_duration(&self) -> Nanos {
+        Nanos(2 * self.refill_time(self.cap()).clamp(WINDOW_MAX, LONG_PERIOD_MAX).0)
+    }
+
+    /// The [allowance](Self::allowance), if it is at most a tenth of the capacity, and a counter recovers from a crash's charge
+    /// within [`UNCOMMITTED_LOSS_MAX`]. Otherwise 0. Replicas below feature level 10 know no other.
     #[must_use]
     pub fn uncommitted_max(&self) -> u64 {
         let is_short = match self.algorithm() {
@@ -154,6 +174,27 @@ mod tests {
         ];
         assert_eq!(limits.each_ref().map(Limit::allowance), [0, 1, 2, 5, 0, 500, 1_000]);
         assert_eq!(limits.map(|limit| limit.with_commit_mode(CommitMode::WriteThrough).allowance()), [0; 7]);
+    }
+
+    #[test]
+    fn a_small_limit_risks_one_token_if_that_returns_within_a_second() {
+        for (limit, expected) in [
+            (bucket(2, 1), 1),
+            (bucket(9, 1), 1),
+            (bucket(9, 9), 1),
+            (limit(Algorithm::LeakyBucket { burst: 5 }, 1_000, 1), 1),
+            (limit(Algorithm::FixedWindow(Window::Epoch), 5, 1), 1),
+            (limit(Algorithm::SlidingLog, 5, 1), 1),
+            (limit(Algorithm::SlidingCounter, 5, 1), 1),
+            (bucket(1, 1), 0),
+            (bucket(9, 10), 0),
+            (limit(Algorithm::FixedWindow(Window::Epoch), 5, 2), 0),
+            (limit(Algorithm::SlidingLog, 1_001, 1), 0),
+            (limit(Algorithm::Shaper { queue: 5 }, 5, 1), 0),
+            (bucket(5, 1).with_commit_mode(CommitMode::WriteThrough), 0),
+        ] {
+            assert_eq!((limit.allowance(), limit.uncommitted_max()), (expected, 0), "{limit:?}");
+        }
     }
 
     #[test]

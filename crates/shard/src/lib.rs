@@ -10,6 +10,7 @@ mod apply;
 mod clock;
 mod clock_origin;
 mod command;
+mod covered_limits;
 mod directory;
 mod evaluate;
 mod hash;
@@ -18,7 +19,6 @@ mod lease;
 mod lease_listing;
 mod limit_list;
 mod lockout;
-mod long_limits;
 mod pack;
 mod pages;
 mod refill;
@@ -186,8 +186,8 @@ impl Shard {
             || self.leader_permissions.lease.is_some()
             || !self.leader_permissions.takeovers.is_empty()
             || !self.replication.is_idle()
-            // Write-behind records of slow buckets and long windows expire too.
-            || !self.replication.long_limits.is_empty()
+            // Write-behind records of long and small limits expire too.
+            || !self.replication.covered_limits.is_empty()
     }
 
     /// A counter as it is stored, and the limit it was last charged under. For operators and tests.

@@ -10,7 +10,7 @@
 
 use std::ops::{Range, RangeBounds};
 
-use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, UNCOMMITTED_LOSS_MAX};
+use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use crate::{Acquire, Demand, LimitSpec, Shard, StoredLimit};
@@ -21,6 +21,9 @@ const KEY_SALT: u64 = u64::from_be_bytes(*b"lockouts");
 const EXCUSED_SALT: u64 = u64::from_be_bytes(*b"excusals");
 /// The same for the key that a shadow rule locks.
 const SHADOW_SALT: u64 = u64::from_be_bytes(*b"shadowed");
+
+/// The latest takeovers that can excuse refusals.
+const TAKEOVER_HISTORY_MAX: usize = 32;
 
 /// A refusal under `block_for`.
 #[derive(Clone, Copy, Debug)]
@@ -53,10 +56,7 @@ impl Shard {
 
     /// Whether a refusal of `key` now starts no lockout.
     pub(crate) fn is_refusal_excused(&self, key: Key, spec: &LimitSpec, at: Stamp) -> bool {
-        let excused = self.table.get(excused_key(key)).map_or(0, |counter| {
-            self.limits.get(counter.limit).spec.limit.charged(counter.state.get(), at, 0)
-        });
-        excused < self.excused_max(spec, at)
+        self.excusing_takeover(key, spec, at).is_some()
     }
 
     /// The counters whose lockouts `acquire` would start, each with the tokens that it lacks there.
@@ -70,26 +70,36 @@ impl Shard {
         refusals.map(|refusal| (refusal.counter, refusal.shortfall)).collect()
     }
 
-    /// The tokens that recent takeovers charged. Such a charge is gone after [`UNCOMMITTED_LOSS_MAX`].
-    fn excused_max(&self, spec: &LimitSpec, at: Stamp) -> u64 {
-        // Older replicas excuse nothing, and must reach the same state.
-        let is_recent = |&&takeover: &&Stamp| {
-            self.replication.has_feature_level_10() && at.since(takeover) <= UNCOMMITTED_LOSS_MAX
-        };
-        let takeover_charge = |_| spec.limit.uncommitted_max();
-        self.leader_permissions.takeovers.iter().filter(is_recent).map(takeover_charge).sum()
+    /// The oldest takeover whose charge may still count, and has excused fewer refusals of `key` than it has tokens.
+    fn excusing_takeover(&self, key: Key, spec: &LimitSpec, at: Stamp) -> Option<Stamp> {
+        let excused = self.table.get(excused_key(key)).map_or(0, |counter| {
+            self.limits.get(counter.limit).spec.limit.charged(counter.state.get(), at, 0)
+        });
+        let used_up = usize::try_from(excused.checked_div(spec.limit.allowance())?).ok()?;
+        let is_recent = |&takeover: &Stamp| at.since(takeover) < spec.limit.crash_charge_duration();
+        // Even one that found this limit idle, because the counter may have had another then.
+        self.replication.takeover_history.iter().copied().filter(is_recent).nth(used_up)
+    }
+
+    /// Remembers a takeover for the refusals that it excuses.
+    pub(crate) fn excuse_takeover(&mut self, at: Stamp) {
+        let history = &mut self.replication.takeover_history;
+        history.push(at);
+        history.drain(..history.len().saturating_sub(TAKEOVER_HISTORY_MAX));
     }
 
     /// Starts a lockout, or counts the refusal as excused.
     pub(crate) fn record_refusal(&mut self, refusal: LockingRefusal, limits: &[LimitSpec], at: Stamp) {
         let (key, spec) = (refusal.locked_key, &limits[refusal.limit_index]);
-        if self.is_refusal_excused(key, spec, at) {
+        if let Some(takeover) = self.excusing_takeover(key, spec, at) {
+            // Dated at its takeover, it expires with that one, and uses up no later one's excuses.
+            let excuses_max = spec.limit.allowance() * TAKEOVER_HISTORY_MAX as u64;
             self.charge_log(
                 excused_key(key),
                 spec,
-                (self.excused_max(spec, at), UNCOMMITTED_LOSS_MAX),
+                (excuses_max, spec.limit.crash_charge_duration()),
                 1,
-                at,
+                takeover,
             );
         } else {
             // Older replicas store one token, and must reach the same state.

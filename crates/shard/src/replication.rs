@@ -42,7 +42,7 @@ pub use self::streams::Streams;
 use self::strict::PENDING_RETRY;
 pub use self::strict::{is_pending, pending_retry};
 pub(crate) use self::strict::{pending, units_that_must_fit};
-use crate::long_limits::LongLimits;
+use crate::covered_limits::CoveredLimits;
 use crate::{Bounds, Shard};
 
 /// Guards, credits and backlog entries that one log entry without commands examines for expiry.
@@ -80,9 +80,11 @@ pub struct Replication {
     /// The events of the entry that is being applied. Empty between entries, as is `guards_to_update`.
     staged_events: Vec<Event>,
     guards_to_update: BTreeSet<Key>,
-    /// The slowly recovering limits that the standing lease covers. Unrelated to peers, but stored with them because it
+    /// The long and small limits that the standing lease covers. Unrelated to peers, but stored with them because it
     /// came with the same feature level.
-    pub(crate) long_limits: LongLimits,
+    pub(crate) covered_limits: CoveredLimits,
+    /// The latest takeovers, oldest first, for the refusals that they excuse. It is here for the same reason.
+    pub(crate) takeover_history: Vec<Stamp>,
 }
 
 codec!(Topology { epoch, region, regions, key_mask, key_mark });
@@ -97,7 +99,8 @@ codec!(Replication {
     cursor,
     staged_events,
     guards_to_update,
-    long_limits
+    covered_limits,
+    takeover_history
 });
 
 impl Topology {

@@ -84,9 +84,8 @@ impl Shard {
     pub(crate) fn unused_counter_state(&self, key: Key, spec: &LimitSpec, at: Stamp) -> State {
         let (limit, mut state) = (&spec.limit, spec.limit.fresh());
         let takeovers = match limit.uncommitted_max() {
-            // A *long limit*, a slow bucket or a window above a minute, has no `uncommitted_max`,
-            // and keeps its own list.
-            0 => self.replication.long_limits.takeovers(spec),
+            // A long or small limit keeps its own list.
+            0 => self.replication.covered_limits.takeovers(spec),
             _ => &self.leader_permissions.takeovers,
         };
         if takeovers.is_empty() || planted::is(Bug::AbsentKeysNotCharged) {
@@ -109,7 +108,7 @@ impl Shard {
 
     /// Whether a takeover would charge the counters under `spec` for what a leader admits from memory at `at`.
     pub(crate) fn standing_lease_covers(&self, spec: &LimitSpec, at: Stamp) -> bool {
-        spec.limit.uncommitted_max() > 0 || self.replication.long_limits.covers(spec, at)
+        spec.limit.uncommitted_max() > 0 || self.replication.covered_limits.covers(spec, at)
     }
 
     /// Applies one log entry; one reply a command, in order.
@@ -135,9 +134,9 @@ impl Shard {
         let at = self.last();
         // Forget a takeover once every counter has recovered from its charge.
         self.leader_permissions.takeovers.retain(|&takeover| at.since(takeover) <= UNCOMMITTED_LOSS_MAX);
-        self.replication.long_limits.expire(at);
+        self.replication.covered_limits.expire(at);
         if entry.renew && self.leader_permissions.takeovers.len() < TAKEOVERS_MAX {
-            self.cover_long_limits(entry, at);
+            self.cover_limits(entry, at);
             let until = at.after(STANDING_LEASE);
             // The leader's counters assume one rate.
             let expiring = self.leader_permissions.refill.filter(|refill| refill.has_expired(until));
@@ -161,9 +160,9 @@ impl Shard {
         shard
     }
 
-    /// Extends the standing lease to the long limits of the entry's checks that were answered from memory, or
+    /// Extends the standing lease to the long and small limits of the entry's checks that were answered from memory, or
     /// could have been.
-    fn cover_long_limits(&mut self, Entry { usage, batch, .. }: &Entry, at: Stamp) {
+    fn cover_limits(&mut self, Entry { usage, batch, .. }: &Entry, at: Stamp) {
         if !self.replication.has_feature_level_10() {
             return;
         }
@@ -172,7 +171,7 @@ impl Shard {
             Command::Acquire(_) | Command::Lease(_) | Command::Refund(_) | Command::Reset(_) => &[],
         });
         for spec in demands.filter_map(|demand| demand.spec(&batch.limits)).chain(&usage.limits) {
-            self.replication.long_limits.cover(spec, at);
+            self.replication.covered_limits.cover(spec, at);
         }
     }
 
@@ -181,15 +180,16 @@ impl Shard {
         if planted::is(Bug::NoTakeoverCharge) {
             return;
         }
-        // Older leaders never decide a leased counter from memory, and their replicas must reach the same state.
+        // Older leaders decide no leased counter or lockout rule from memory, and their replicas must reach the same state.
         let charges_leased = self.replication.has_feature_level_10();
         if charges_leased {
             self.expire_leases(at, usize::MAX);
+            self.excuse_takeover(at);
         }
         self.leader_permissions.takeovers.push(at);
         self.replication.conversions.clear();
         let with_allowance = self.limits.select(|spec| self.standing_lease_covers(spec, last_entry));
-        self.replication.long_limits.take_over(last_entry, at, now);
+        self.replication.covered_limits.take_over(last_entry, at, now);
         self.table.update(&with_allowance, |key, id, state| {
             let limit = &self.limits.get(id).spec.limit;
             let is_leased = self.ledger.holds(key);

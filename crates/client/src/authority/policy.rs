@@ -22,7 +22,7 @@ use super::{LeaseAuthority, limit_of};
 use crate::Upstream;
 use crate::holder::{LeasePolicy, Spent};
 
-/// A large cost, or a slow limit that has no allowance or is checked beside others, is leased only with room for this many requests.
+/// A large cost, or a slow limit that is long, small or checked beside others, is leased only with room for this many requests.
 /// A smaller lease saves little, and a request that waits for its recall is late and holds the other limits' tokens.
 const LEASED_REQUESTS_MIN: u64 = 64;
 /// A cost is *large* if its limit takes longer than this to refill it. The limit is then slow in requests, if not in tokens.
@@ -157,7 +157,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) {
         let (key, limit, cost) = (demand.key, &spec.limit, demand.ask.max);
         let is_nearly_empty = || {
-            (demands_in_request > 1 || limit.allowance() == 0)
+            (demands_in_request > 1 || limit.uncommitted_max() == 0)
                 && RefillSpeed::of(limit) == RefillSpeed::Slow
                 && self.has_few_requests_left(demand, decision)
         };

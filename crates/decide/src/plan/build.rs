@@ -324,7 +324,7 @@ pub(crate) fn unblocked(matched @ Matched { rule, key, .. }: &Matched) -> Option
 
 /// A takeover's charge must not distort a `lease: never` quota, or start a lockout long after the crash.
 pub(crate) fn with_commit_mode(rule: &Rule, limit: Limit) -> Limit {
-    let commits_first = rule.is_exact() || limit.has_slow_lockout();
+    let commits_first = rule.is_exact() || limit.has_exact_lockout();
     limit.with_commit_mode(if commits_first { CommitMode::WriteThrough } else { CommitMode::WriteBehind })
 }
 

@@ -5,6 +5,7 @@ mod long_limits;
 mod queries;
 mod registrations;
 mod retry;
+mod small_limits;
 
 use leasehold_limit::{Algorithm, CommitMode, Limit, TokenRequest, Window};
 use leasehold_model::{Key, RequestId, RulesVersion, TenantId};

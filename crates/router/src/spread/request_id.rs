@@ -85,6 +85,12 @@ pub(super) fn choose_ids_and_denial_caching(batch: &mut Batch, random: impl Fn()
 /// Returns whether the check is now this node's own to roll back.
 pub(super) fn drop_sidecar_id(batch: &mut Batch, timeout: Duration) -> bool {
     let is_hurried = late::may_be_late(&batch.limits, timeout);
+    // Under a long or small limit, the second charge of a resent check could start a lockout.
+    let risks_lockout =
+        |spec: &LimitSpec| spec.limit.block_for().is_some() && spec.limit.uncommitted_max() == 0;
+    if !is_hurried && batch.limits.iter().any(risks_lockout) {
+        return false;
+    }
     let is_check = batch.limits.iter().all(|spec| {
         matches!(
             spec.limit.operation(),

@@ -27,9 +27,9 @@ impl Shard {
     /// Restarts replication if the entry changes the regions, or the keys that this shard replicates.
     pub(crate) fn set_topology(&mut self, exchange: &Exchange) {
         if let Some(topology) = exchange.topology.filter(|&topology| self.replication.accepts(topology)) {
-            // The standing lease's list of slowly refilling limits is only stored here, so it is kept.
-            let long_limits = std::mem::take(&mut self.replication.long_limits);
-            self.replication = Replication { long_limits, ..Replication::new(topology) };
+            // These belong to the standing lease, and are only stored here.
+            let Replication { covered_limits, takeover_history, .. } = std::mem::take(&mut self.replication);
+            self.replication = Replication { covered_limits, takeover_history, ..Replication::new(topology) };
         }
     }
 

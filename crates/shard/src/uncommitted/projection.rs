@@ -57,6 +57,7 @@ impl Uncommitted {
             leader_permissions: shard.leader_permissions.clone(),
             ..Shard::standalone(shard.bounds)
         };
+        copy.replication.takeover_history.clone_from(&shard.replication.takeover_history);
         for key in ahead.iter().flat_map(|queued| queued.holds()).filter(|key| !first_uses.contains_key(key))
         {
             copy_stored(shard, &mut copy, key);

@@ -4,6 +4,7 @@
 //! `check_from_memory(spec, key, cost)` returns whether the check was answered without waiting for a commit.
 
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseRequest, MilliRate};
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::{Decision, Operation, RetryAfter};
 use leasehold_shard::LeaseCommand;
 
@@ -51,12 +52,12 @@ impl LeaderAndShard {
         group
     }
 
-    fn extend_lease_to(&mut self, spec: &LimitSpec) {
+    pub(super) fn extend_lease_to(&mut self, spec: &LimitSpec) {
         self.check_from_memory(spec, 1_001, 1);
         self.renew_standing_lease();
     }
 
-    fn decide(&mut self, spec: &LimitSpec, key_id: u64, cost: u64) -> Decision {
+    pub(super) fn decide(&mut self, spec: &LimitSpec, key_id: u64, cost: u64) -> Decision {
         let replies = match self.submit(batch(spec, Command::Acquire(acquire(key_id, cost)))) {
             Submitted::Done(replies) => replies.unwrap(),
             Submitted::Waiting => self.commit(),
@@ -162,6 +163,73 @@ fn a_lockout_commits_first_and_a_takeovers_charge_starts_none() {
     assert_eq!(group.decide(&spec, 1, 1).retry_after, locked);
     group.fail_over();
     assert_eq!((0..101).position(|_| group.decide(&spec, 2, 1).retry_after == locked), Some(100));
+}
+
+#[test]
+fn a_takeovers_charge_starts_no_lockout_for_as_long_as_it_lasts() {
+    let slow_bucket = daily(Algorithm::TokenBucket { burst: 90_000 }, 90_000);
+    for LimitSpec { limit, .. } in long_limits().into_iter().chain([slow_bucket]) {
+        let spec = LimitSpec { limit: limit.with_block_for(DAY), ..per_minute_bucket() };
+        let mut group = LeaderAndShard::with_lease_covering(&spec);
+        assert!(group.check_from_memory(&spec, 1, 1));
+        group.fail_over();
+        for (hours, excused) in [(1, 3), (48, 0)] {
+            group.now = group.now.after(Nanos::from_secs(hours * 3_600));
+            let left = group.remaining(&spec, 1);
+            assert!(group.decide(&spec, 1, left).allowed);
+            let is_locked_out = |_| group.decide(&spec, 1, 1).retry_after >= Some(RetryAfter::In(DAY));
+            assert_eq!((0..10).position(is_locked_out), Some(excused), "{spec:?} after {hours} h");
+        }
+    }
+}
+
+#[test]
+fn a_takeovers_charge_starts_no_lockout_after_the_limit_is_changed() {
+    let [before, after] = [(1, 3_000), (2, 3_500)].map(|(version, n)| LimitSpec {
+        limit: daily_quota(n).limit.with_block_for(DAY),
+        version: RulesVersion(version),
+        ..per_minute_bucket()
+    });
+    let mut group = LeaderAndShard::with_lease_covering(&before);
+    group.decide(&before, 1, 10);
+    group.fail_over();
+    assert!(group.decide(&after, 1, 3_487).allowed);
+    let is_locked_out = |_| group.decide(&after, 1, 1).retry_after >= Some(RetryAfter::In(DAY));
+    assert_eq!((0..10).position(is_locked_out), Some(3));
+}
+
+#[test]
+fn an_early_refusal_that_is_excused_announces_no_lockout() {
+    for LimitSpec { limit, .. } in [per_minute_bucket(), daily_quota(3_000)] {
+        let limit = limit.with_block_for(DAY).with_when_late(WhenLate::Charge);
+        let spec = LimitSpec { limit, ..per_minute_bucket() };
+        let mut group = LeaderAndShard::with_lease_covering(&spec);
+        group.fail_over();
+        let left = group.remaining(&spec, 1);
+        assert!(group.decide(&spec, 1, left).allowed);
+        let refusal = group.decide(&spec, 1, 1);
+        assert!(!refusal.allowed && refusal.retry_after < Some(RetryAfter::In(DAY)), "{refusal:?}");
+    }
+}
+
+#[test]
+fn each_takeover_excuses_its_own_refusals() {
+    let spec = LimitSpec { limit: daily_quota(3_000).limit.with_block_for(DAY), ..per_minute_bucket() };
+    let mut group = LeaderAndShard::with_standing_lease();
+    let wait_hours = |group: &mut LeaderAndShard, hours: u64| {
+        group.now = group.now.after(Nanos::from_secs(hours * 3_600));
+    };
+    for hours in [22, 2] {
+        group.extend_lease_to(&spec);
+        group.fail_over();
+        wait_hours(&mut group, hours);
+        let left = group.remaining(&spec, 1);
+        group.decide(&spec, 1, left);
+        assert!((0..3).all(|_| group.decide(&spec, 1, 1).retry_after < Some(RetryAfter::In(DAY))));
+        wait_hours(&mut group, 48 - hours);
+    }
+    group.decide(&spec, 1, 3_000);
+    assert_eq!(group.decide(&spec, 1, 1).retry_after, Some(RetryAfter::In(DAY)));
 }
 
 #[test]

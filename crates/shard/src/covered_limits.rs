@@ -1,8 +1,7 @@
-//! Tracks which *long limits* (slow buckets, and windows above a minute) the standing lease covers,
-//! and what takeovers have charged them.
+//! Tracks which long or small limits the standing lease covers, and what takeovers have charged them.
 //!
-//! A takeover's charge stays in an hourly or monthly counter for a long time. Such a limit is therefore covered only while
-//! it is in use, and only until it has been charged [`TAKEOVERS_MAX`] times.
+//! A takeover's charge stays in an hourly or monthly counter for a long time, and is a large part of a limit like `5/s`. Such a
+//! limit is therefore covered only while it is in use, and only until it has been charged [`TAKEOVERS_MAX`] times.
 //!
 //! Invariant: a leader admits from memory only before a limit's `until`, and each entry carries all earlier usage. A limit
 //! whose `until` is not after the last entry has therefore lost nothing.
@@ -19,7 +18,7 @@ use crate::replication::codec::codec;
 const COVERED_FOR: Nanos = Nanos::from_secs(10);
 /// It is not covered for this long after a takeover, so that the several elections of one outage charge it once.
 const PAUSE: Nanos = Nanos::from_secs(15);
-/// Takeovers per limit. Each costs at most 0.1 % of the limit. At the bound its checks commit
+/// Takeovers per limit. Each costs a long limit at most 0.1 %. At the bound its checks commit
 /// first, until the oldest charge has expired.
 const TAKEOVERS_MAX: usize = 10;
 /// Distinct limits of one shard. Checks under further ones commit first.
@@ -27,7 +26,7 @@ const LIMITS_MAX: usize = 256;
 
 /// Keyed by tenant and limit parameters, regardless of the rules version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LongLimits(BTreeMap<Arc<LimitSpec>, Coverage>);
+pub(crate) struct CoveredLimits(BTreeMap<Arc<LimitSpec>, Coverage>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Coverage {
@@ -37,10 +36,10 @@ struct Coverage {
     takeovers: Vec<Stamp>,
 }
 
-codec!(LongLimits { 0 });
+codec!(CoveredLimits { 0 });
 codec!(Coverage { until, paused_until, takeovers });
 
-impl LongLimits {
+impl CoveredLimits {
     pub(crate) fn covers(&self, spec: &LimitSpec, at: Stamp) -> bool {
         self.get(spec).is_some_and(|coverage| at < coverage.until)
     }
@@ -54,7 +53,7 @@ impl LongLimits {
         self.0.is_empty()
     }
 
-    /// Starts or extends the coverage of `spec`, if it is a long limit within the bounds.
+    /// Starts or extends the coverage of `spec`, if it needs that and is within the bounds.
     pub(crate) fn cover(&mut self, spec: &LimitSpec, at: Stamp) {
         let Some(spec) = unversioned(spec) else { return };
         if self.0.len() < LIMITS_MAX || self.0.contains_key(&spec) {
@@ -86,10 +85,10 @@ impl LongLimits {
     }
 }
 
-/// The limit without its version and per-request settings. `None` unless it is a long limit.
+/// The limit without its version and per-request settings. `None` if it is always covered, or never.
 fn unversioned(spec: &LimitSpec) -> Option<LimitSpec> {
-    let is_short_limit = spec.limit.uncommitted_max() > 0;
-    (!is_short_limit && spec.limit.allowance() > 0).then(|| LimitSpec {
+    let is_always_covered = spec.limit.uncommitted_max() > 0;
+    (!is_always_covered && spec.limit.allowance() > 0).then(|| LimitSpec {
         tenant: spec.tenant,
         version: RulesVersion(0),
         since: Stamp::ZERO,
