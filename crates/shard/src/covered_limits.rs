@@ -16,7 +16,7 @@ use crate::replication::codec::codec;
 
 /// A limit stays covered this long after its last use on the shard.
 const COVERED_FOR: Nanos = Nanos::from_secs(10);
-/// It is not covered for this long after a takeover, so that the several elections of one outage charge it once.
+/// While a takeover's charge lasts, it is not covered for this long, so that the several elections of one outage charge it once.
 const PAUSE: Nanos = Nanos::from_secs(15);
 /// Takeovers per limit. Each costs a long limit at most 0.1 %. At the bound its checks commit
 /// first, until the oldest charge has expired.

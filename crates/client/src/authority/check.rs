@@ -137,11 +137,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         started: Instant,
         deadline: Instant,
     ) -> ProposalReply {
-        let attempt = || async {
-            let mut proposal = proposal.clone();
-            set_when_late(&mut proposal.batch, WhenLate::RollBack);
-            self.acquire(&proposal, deadline).await
-        };
+        let attempt = || async { self.acquire(&after_denial(proposal.clone()), deadline).await };
         // The owner may have recorded this denial under the attempt's id, so it takes a new attempt to wait for the recall.
         if is_provisional(proposal, &proposed) {
             let (timer, times) =
@@ -213,11 +209,12 @@ impl<U: Upstream> LeaseAuthority<U> {
             rest.limits.iter().map(|spec| &spec.limit),
             deadline.saturating_duration_since(Instant::now()),
         );
+        let was_connected = self.upstream().away().is_none();
         let answered =
             match self.forward_to_owners(Proposal { batch: rest, terms: terms.clone() }, deadline).await {
                 Ok(answered) => answered,
                 Err(error) => {
-                    if error == ProposeError::Unreachable && self.upstream().away().is_none() {
+                    if error == ProposeError::Unreachable && was_connected {
                         let undecided =
                             demands.iter().zip(&partial.decided).filter(|(_, decided)| decided.is_none());
                         undecided
@@ -349,6 +346,12 @@ impl<U: Upstream> LeaseAuthority<U> {
             Spent::Taken { .. } | Spent::Miss => None,
         }
     }
+}
+
+/// A further attempt at a denied request. The denial stands if it is late, so it must not be charged then.
+pub(super) fn after_denial(mut proposal: Proposal) -> Proposal {
+    set_when_late(&mut proposal.batch, WhenLate::RollBack);
+    proposal
 }
 
 /// For a request whose verdict, should its owners be late, does not follow from its failure modes.

@@ -9,6 +9,7 @@ use leasehold_limit::{Decision, Limit};
 use leasehold_shard::{Acquired, Demand, Reply};
 use tokio::time::Instant;
 
+use super::check::after_denial;
 use super::decision::{admission, wallet_denial};
 use super::{LeaseAuthority, NO_TIMESTAMP};
 use crate::Upstream;
@@ -58,7 +59,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         if cost > 1
             && matches!(result, Some(WaitResult::Answer(Answer::Denied { asked: true, .. })))
             && !matches!(self.holder.spend(demand.key, 0, self.holder.now()), Some(Spent::Denied(_)))
-            && let Ok(reply) = self.check(&proposal, deadline).await
+            && let Ok(reply) = self.check(&after_denial(proposal), deadline).await
         {
             return Ok(reply);
         }

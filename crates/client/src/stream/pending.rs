@@ -65,7 +65,8 @@ pub(super) struct PendingRequests {
 struct OpenRequest {
     id: RequestId,
     traced: Traced,
-    queued_at: Instant,
+    /// `None` once it has been sent, and may have been applied.
+    unsent_since: Option<Instant>,
     deadline: Instant,
     /// `None` once its caller has been answered at its deadline.
     responder: Option<Responder>,
@@ -184,7 +185,7 @@ impl PendingRequests {
         let mut open = OpenRequest {
             id,
             traced,
-            queued_at: now,
+            unsent_since: Some(now),
             deadline,
             responder,
             stage,
@@ -253,11 +254,12 @@ impl PendingRequests {
             (self.session.settled().map(|settled| settled.session), BTreeSet::new());
         for _ in 0..room {
             let tag = *queue.unsent.first()?;
-            let OpenRequest { id, traced, deadline, has_generated_id, .. } =
-                self.open.get(tag).expect("an unsent request is open");
+            let OpenRequest { id, traced, unsent_since, deadline, has_generated_id, .. } =
+                self.open.get_mut(tag).expect("an unsent request is open");
             if !packer.add(tag, *id, traced, time_left(*deadline, now)) {
                 break;
             }
+            *unsent_since = None;
             if *has_generated_id && Some(id.session) != current_session {
                 earlier_sessions.insert(id.session);
             }
@@ -366,7 +368,7 @@ impl PendingRequests {
             if open.responder.is_some() && self.may_keep(&open) {
                 responders.extend(open.release_caller());
                 self.open.insert(tag, open.deadline, open);
-            } else if open.responder.is_some() && self.is_passing_unsent(tag, &open) {
+            } else if open.responder.is_some() && self.is_passing_unsent(&open) {
                 responders.extend(open.responder.take());
                 self.open.insert(tag, now + GRACE, OpenRequest { deadline: now + GRACE, ..open });
             } else {
@@ -424,10 +426,9 @@ impl PendingRequests {
     }
 
     /// Whether it is an unsent check that fails open. Its caller passes, so it still has to be counted.
-    fn is_passing_unsent(&mut self, tag: u64, open: &OpenRequest) -> bool {
-        open.traced.operation.is_sent_overdue(open.deadline - open.queued_at)
+    fn is_passing_unsent(&self, open: &OpenRequest) -> bool {
+        open.unsent_since.is_some_and(|since| open.traced.operation.is_sent_overdue(open.deadline - since))
             && self.open.count() < KEPT_CHECKS_MAX
-            && self.queues.all().any(|queue| queue.unsent.contains(&tag))
     }
 
     /// Whether it refunds a counter with an earlier report that is still unconfirmed. Sent now, it could find nothing to credit.

@@ -189,6 +189,20 @@ fn a_check_that_fails_open_before_it_is_sent_is_sent_within_the_grace_period() {
 }
 
 #[test]
+fn a_check_that_expires_after_its_connection_was_lost_is_not_sent_twice() {
+    let (mut pending, now) = pending();
+    let deadline = now + Duration::from_millis(20);
+    let check = usage(leasehold_limit::Operation::Check, Key::MIN);
+    pending.enqueue(None, check, (now, deadline), Responder::Caller(oneshot::channel().0)).unwrap();
+    assert!(pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).is_some());
+    pending.requeue_after_disconnect(StreamChoice::Primary);
+
+    assert_eq!(pending.take_expired(deadline).len(), 1);
+
+    assert!(pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, deadline).is_none());
+}
+
+#[test]
 fn a_duplicate_lease_request_only_extends_the_deadline() {
     let (mut pending, now) = pending();
     enqueue_lease(&mut pending, 1, later(now, 1));
