@@ -127,8 +127,8 @@ fn a_resent_check_is_not_refused_by_its_own_charge_of_a_small_limit() {
 
 #[test]
 fn a_resent_check_starts_no_lockout() {
-    sweep(8, async |mut rng| {
-        let (limit, rest) = rng.pick(&[("2/s", 1), ("1000/day", 999)]);
+    sweep(16, async |mut rng| {
+        let (limit, rest) = rng.pick(&[("2/s", 1), ("1000/day", 999), ("100/min, burst: 1000", 999)]);
         let text = rules(&["limit: 10000/min", &format!("limit: {limit}, block_for: 1h")]);
         let world = World::with_all_addresses(rng.below(u64::MAX), &text);
         pause(500).await;
