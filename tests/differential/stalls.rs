@@ -92,3 +92,37 @@ fn a_batch_that_arrives_without_any_time_is_not_charged() {
         expect(usage[0].0 == 0, usage)
     });
 }
+
+#[test]
+fn a_flood_pays_for_no_refused_check_despite_stalls() {
+    sweep(24, async |mut rng| {
+        let (cost, process) = (rng.pick(&[1, 2, 3]), rng.index(6));
+        let limit = rng.pick(&["300/day", "1000/day"]);
+        let world = World::new(
+            1,
+            rng.below(u64::MAX),
+            &rules(&[&format!("limit: {limit}, algorithm: fixed_window")]),
+        );
+        let check = async |at_ms| {
+            pause(at_ms).await;
+            u64::from(world.send(process, &Call::check("a", cost).hurried()).await.is_allowed())
+        };
+        let checks = join_all((0..1_200).map(|_| check(500 + rng.below(2_000))));
+        let stalls = async {
+            for _ in 0..30 {
+                pause(20 + rng.below(100)).await;
+                for _ in 0..rng.below(4) {
+                    yield_now().await;
+                }
+                advance(Duration::from_millis(15)).await;
+            }
+        };
+
+        let (passed, ()) = join(checks, stalls).await;
+
+        pause(6_000).await;
+        let (passed, used) =
+            (passed.iter().sum::<u64>(), Call::check("a", 0).used(&world.processes[0]).await[0].0);
+        expect(used <= passed * cost && passed < 1_200, (limit, cost, process, passed, used))
+    });
+}

@@ -92,6 +92,11 @@ impl RunningCheck {
         (self.is_refused() || (passes && *self.is_admitted.get_or_init(|| true))).then_some(merged)
     }
 
+    /// Whether it has lost a sidecar's id.
+    fn is_from_sidecar(&self) -> bool {
+        self.acquire.id.is_none() && !self.batch.settled.is_empty()
+    }
+
     fn parts(&self) -> Vec<Part> {
         split_acquire(&self.batch.limits, &self.acquire, self.shards)
     }
@@ -148,6 +153,14 @@ impl<H: Host> Router<H> {
             }),
         );
 
+        let fails_closed = || late::rolls_back(&check.batch.limits, &check.acquire);
+        let verdict = || {
+            // A sidecar has refused it by now, and could not roll back the parts that an admission leaves out.
+            if host.now() >= deadline && check.is_from_sidecar() && fails_closed() {
+                check.abort();
+            }
+            check.verdict()
+        };
         let result = if let Some(result) = timeout_at(host, check.halfway, &mut work).await {
             result
         } else {
@@ -155,7 +168,7 @@ impl<H: Host> Router<H> {
                 check.parts().into_iter().map(|part| self.preview_if_waiting(&check, part, deadline)),
             )
             .fuse();
-            let may_be_from_sidecar = check.acquire.id.is_some() || !check.batch.settled.is_empty();
+            let may_be_from_sidecar = check.acquire.id.is_some() || check.is_from_sidecar();
             let answer_from = if !has_short_timeout {
                 self.refusal_deadline(deadline)
             } else if may_be_from_sidecar || calls_end == deadline {
@@ -171,7 +184,7 @@ impl<H: Host> Router<H> {
                     return ready;
                 }
                 let is_due = host.now() >= answer_from || (has_short_timeout && check.is_refused());
-                let verdict = is_due.then(|| check.verdict()).flatten();
+                let verdict = is_due.then(verdict).flatten();
                 verdict.map_or(Poll::Pending, |verdict| Poll::Ready(Ok(Reply::Acquired(verdict))))
             });
             if calls_end == deadline {
@@ -181,8 +194,8 @@ impl<H: Host> Router<H> {
                 timeout_at(host, deadline, decided).await.unwrap_or(Err(RequestError::Deadline))
             }
         };
-        let result = result.or_else(|error| check.verdict().map(Reply::Acquired).ok_or(error));
-        if result.is_err() && late::rolls_back(&check.batch.limits, &check.acquire) {
+        let result = result.or_else(|error| verdict().map(Reply::Acquired).ok_or(error));
+        if result.is_err() && fails_closed() {
             check.abort();
         }
         result
