@@ -215,7 +215,7 @@ fn an_early_refusal_that_is_excused_announces_no_lockout() {
 #[test]
 fn each_takeover_excuses_its_own_refusals() {
     let spec = LimitSpec { limit: daily_quota(3_000).limit.with_block_for(DAY), ..per_minute_bucket() };
-    let mut group = LeaderAndShard::with_standing_lease();
+    let mut group = LeaderAndShard::with_lease_covering(&spec);
     let wait_hours = |group: &mut LeaderAndShard, hours: u64| {
         group.now = group.now.after(Nanos::from_secs(hours * 3_600));
     };
