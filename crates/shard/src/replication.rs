@@ -131,6 +131,18 @@ impl Replication {
         Self { topology: Some(topology), links: vec![Link::new(regions); regions], ..Self::default() }
     }
 
+    /// What a restore into a new cluster keeps: the takeovers whose charges are in the counters, and nothing about peers.
+    #[must_use]
+    pub fn for_new_cluster(&self) -> Self {
+        if self.takeover_history.is_empty() { Self::default() } else { self.restarted(Topology::alone(0)) }
+    }
+
+    /// Keeps only what belongs to the standing lease, and is merely stored here.
+    fn restarted(&self, topology: Topology) -> Self {
+        let (covered_limits, takeover_history) = (self.covered_limits.clone(), self.takeover_history.clone());
+        Self { covered_limits, takeover_history, ..Self::new(topology) }
+    }
+
     /// Events that some peer has not acknowledged, for the peer that is furthest behind.
     #[must_use]
     pub fn backlog(&self) -> usize {
@@ -165,7 +177,11 @@ impl Replication {
     }
 
     fn accepts(&self, topology: Topology) -> bool {
-        topology.is_valid() && self.topology.is_none_or(|current| current.epoch < topology.epoch)
+        // A restored shard is alone at the first epoch, in which its cluster may have regions.
+        let replaces = |current: Topology| {
+            current.epoch < topology.epoch || (current == Topology::alone(0) && current != topology)
+        };
+        topology.is_valid() && self.topology.is_none_or(replaces)
     }
 
     fn replicates(&self, key: Key) -> bool {

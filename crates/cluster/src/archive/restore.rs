@@ -8,6 +8,7 @@
 //! empty and join it, and the planner spreads replicas as it does whenever nodes join.
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use leasehold_consensus::types::GroupId;
 use leasehold_control::{ClusterId, FeatureLevels, NodeRecord};
 use leasehold_model::{NodeId, Stamp, WallTime};
 use leasehold_placement::NodeState;
+use leasehold_shard::{Bounds, Shard};
 use leasehold_wire::{control, snapshot};
 
 use super::file::{ArchiveError, Reader, Section, damaged};
@@ -183,14 +185,23 @@ fn initial_state(
 ) -> Result<Vec<u8>, ArchiveError> {
     let section = Section::Group(group);
     if group.shard().is_some() {
-        let mut values = snapshot::decode_snapshot(state).map_err(|error| damaged(section, error))?;
-        values.prepare_for_new_cluster(new.at);
-        return Ok(snapshot::encode_snapshot(&values));
+        return initial_shard_state(state, new.at).map_err(|error| damaged(section, error));
     }
     let mut values = control::decode_snapshot(state).map_err(|error| damaged(section, error))?;
     let what = format!("restored from a snapshot of cluster {}", new.restored_from);
     values.prepare_for_new_cluster(new.cluster, record(into, new.node), new.at, &what);
     Ok(control::encode_snapshot(&values))
+}
+
+fn initial_shard_state(saved: &[u8], at: Stamp) -> Result<Vec<u8>, Box<dyn Error>> {
+    let bounds = Bounds::default();
+    let replication =
+        snapshot::read_shard(&mut &*saved, saved.len() as u64, bounds)?.replication().for_new_cluster();
+    let mut values = snapshot::decode_snapshot(saved)?;
+    values.prepare_for_new_cluster(at);
+    let mut state = Vec::new();
+    snapshot::write_shard(&Shard::restore(values, bounds)?.with_replication(replication).view(), &mut state)?;
+    Ok(state)
 }
 
 /// The node registers its addresses when it starts.

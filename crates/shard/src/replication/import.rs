@@ -27,9 +27,7 @@ impl Shard {
     /// Restarts replication if the entry changes the regions, or the keys that this shard replicates.
     pub(crate) fn set_topology(&mut self, exchange: &Exchange) {
         if let Some(topology) = exchange.topology.filter(|&topology| self.replication.accepts(topology)) {
-            // These belong to the standing lease, and are only stored here.
-            let Replication { covered_limits, takeover_history, .. } = std::mem::take(&mut self.replication);
-            self.replication = Replication { covered_limits, takeover_history, ..Replication::new(topology) };
+            self.replication = self.replication.restarted(topology);
         }
     }
 

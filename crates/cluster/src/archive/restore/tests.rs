@@ -3,8 +3,10 @@
 use std::fs;
 
 use leasehold_control::{Cluster, Command, Control};
+use leasehold_limit::{Algorithm, CommitMode, Limit, RetryAfter, TokenRequest, Window};
+use leasehold_model::{Key, Nanos, RulesVersion, TenantId};
 use leasehold_placement::{Placement, ShardMap};
-use leasehold_shard::{Bounds, Shard};
+use leasehold_shard::{Acquire, Batch, Demand, Entry, LimitSpec, Reply};
 use tempfile::TempDir;
 
 use super::*;
@@ -54,6 +56,35 @@ fn a_restored_directory_has_a_new_cluster_id() {
     assert_eq!((data.cluster().unwrap(), data.node()), (Some(restored.cluster), restored.node));
     assert_eq!(data.bootstrap_record().unwrap(), None);
     assert!(into.data.join("groups/0").is_dir() && into.data.join("groups/1").is_dir());
+}
+
+#[test]
+fn a_crashs_charge_starts_no_lockout_after_a_restore() {
+    let (day, at) = (Nanos::from_secs(86_400), Stamp(WALL.0));
+    let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 3_000, day).unwrap();
+    let limit = limit.with_block_for(day).with_commit_mode(CommitMode::WriteBehind);
+    let spec = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
+    let check = |cost| {
+        let demand = Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(cost), shadow: false };
+        let acquire = Acquire { demands: vec![demand], ..Acquire::default() };
+        let commands = vec![leasehold_shard::Command::Acquire(acquire)];
+        Batch { limits: vec![spec.clone()], commands, ..Batch::default() }
+    };
+    let mut shard = Shard::standalone(Bounds::default());
+    shard.apply_entry(&Entry { at, batch: check(1), holder: Some(1), renew: true, ..Entry::default() });
+    // The takeover charges 3 tokens.
+    shard.apply_entry(&Entry { at, batch: check(2_996), ..Entry::default() });
+    let mut saved = Vec::new();
+    snapshot::write_shard(&shard.view(), &mut saved).unwrap();
+
+    let state = initial_shard_state(&saved, at).unwrap();
+
+    let mut shard = snapshot::read_shard(&mut &*state, state.len() as u64, Bounds::default()).unwrap();
+    let is_locked_out = |_| match &shard.apply(&check(1), at)[..] {
+        [Reply::Acquired(acquired)] => acquired.decisions[0].retry_after == Some(RetryAfter::In(day)),
+        replies => panic!("{replies:?}"),
+    };
+    assert_eq!((0..10).position(is_locked_out), Some(3));
 }
 
 #[test]
