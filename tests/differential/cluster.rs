@@ -46,6 +46,7 @@ pub(crate) struct Cluster {
     /// Pairs of sender and receiver.
     pub(crate) cut: Mutex<BTreeSet<(usize, usize)>>,
     groups: Vec<(Mutex<Led>, Notify)>,
+    handover_end: Mutex<Instant>,
     next_id: AtomicU64,
 }
 
@@ -115,6 +116,7 @@ impl Cluster {
             notices: (0..nodes).map(|_| broadcast::Sender::new(4_096)).collect(),
             cut: Mutex::default(),
             groups: (0..SHARDS).map(led).collect(),
+            handover_end: Mutex::new(Instant::now()),
             next_id: AtomicU64::new(1),
             meters,
         });
@@ -152,6 +154,32 @@ impl Cluster {
         assert_eq!(shard.state_hash(), led.shard.state_hash());
         let leader = Leader::new(Bounds::default(), led.term << 32, Arc::clone(&self.meters));
         *led = Led { shard, leader, term: led.term + 1, serves_from: Instant::now() + ELECTION };
+    }
+
+    /// Replaces every leader in a planned way. Its node holds requests during the `pause`.
+    pub(crate) async fn hand_over(self: &Arc<Self>, pause: Duration) {
+        let close = |shard: u32| {
+            self.groups[shard as usize].1.notify_one();
+            self.serve(ShardId(shard), Leader::close) == Some(true)
+        };
+        while (0..SHARDS).filter(|&shard| !close(shard)).count() > 0 {
+            sleep(Duration::from_millis(2)).await;
+        }
+        let end = Instant::now() + pause;
+        *self.handover_end.lock() = end;
+        for (led, _) in &self.groups {
+            led.lock().serves_from = end;
+        }
+        // The entries in flight are applied first.
+        sleep(pause.min(Duration::from_millis(self.commit_ms.load(Relaxed) + 1))).await;
+        for (shard, (led, _)) in (0..).map(ShardId).zip(&self.groups) {
+            let Led { leader, term, .. } = &mut *led.lock();
+            leader.step_down();
+            *term += 1;
+            self.release(shard, leader);
+        }
+        sleep_until(end).await;
+        self.groups.iter().for_each(|(_, wake)| wake.notify_one());
     }
 
     /// Waits for a message to travel, and returns whether it arrived. Regions are 60 to 150 ms apart.
@@ -279,7 +307,11 @@ impl Cluster {
         if !self.travel(from, self.node_of(shard)).await {
             return Response::Unreachable { sent: false };
         }
-        let (ticket, waiting) = oneshot::channel();
+        let held = self.handover_end.lock().saturating_duration_since(Instant::now()).min(timeout);
+        if !held.is_zero() {
+            sleep(held).await;
+        }
+        let (timeout, (ticket, waiting)) = (timeout - held, oneshot::channel());
         let submitted = self.serve(shard, |leader, replica| match request {
             Request::Commands(batch) => leader.submit(replica, batch, timeout, || ticket),
             Request::Preview(preview) => {

@@ -16,6 +16,7 @@ mod descriptors;
 mod duplicates;
 mod floods;
 mod generate;
+mod handovers;
 mod late;
 mod late_owners;
 mod legal;

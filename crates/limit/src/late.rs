@@ -14,6 +14,8 @@ const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 const SHORT_TIMEOUT_EXTENDED: Duration = Duration::from_millis(400);
 /// How long after its deadline a late check is still followed up. A longer delay is an outage.
 pub const GRACE: Duration = Duration::from_millis(200);
+/// The same for an owner in another region, where each redirect to a new leader takes a round trip.
+const GRACE_EXTENDED: Duration = Duration::from_millis(600);
 
 /// What a request's failure mode means for its charge, if the owner's reply is late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -47,6 +49,13 @@ impl WhenLate {
 pub fn is_sent_overdue<'a>(mut limits: impl Iterator<Item = &'a Limit> + Clone, timeout: Duration) -> bool {
     WhenLate::of(limits.clone(), timeout) == WhenLate::Charge
         && limits.all(|limit| limit.operation() != Operation::Hold && limit.block_for().is_none())
+}
+
+/// How long a late check under these limits is followed up. A reservation gets [`GRACE`], after which its settlement is repeated.
+pub fn grace<'a>(mut limits: impl Iterator<Item = &'a Limit> + Clone) -> Duration {
+    let is_extended = limits.clone().any(Limit::has_owner_region)
+        && limits.all(|limit| limit.operation() != Operation::Hold);
+    if is_extended { GRACE_EXTENDED } else { GRACE }
 }
 
 /// As [`is_short`], but allows for reservations and for owners in other regions.

@@ -18,7 +18,7 @@ pub enum RequestError {
     /// No leader answered by the deadline. Whether it was carried out isn't known.
     #[error("no leader answered in time")]
     Deadline,
-    /// No leader could be reached by the deadline. Nothing was done, but a check that fails open is still followed up.
+    /// No leader could be reached by the deadline. Nothing was done.
     #[error("no leader could be reached in time")]
     Unreached,
     /// Too many requests are queued. Nothing was done.

@@ -5,10 +5,12 @@
 use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
-use leasehold_limit::late::{WhenLate, is_short_for};
+use leasehold_limit::late::{WhenLate, grace, is_short_for};
 use leasehold_limit::{Operation, RetryAfter};
 use leasehold_model::Stamp;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, LimitSpec, Reply, limit_index};
+
+use crate::Time;
 
 /// A leader's reply to an urgent check that needs a commit, in a message whose other replies must not wait for that. The
 /// router sends the check again, which charges it no second time.
@@ -62,6 +64,11 @@ pub(crate) fn as_last_attempt(batch: &Batch, level: u32) -> Option<Batch> {
 /// Whether a check under these limits can be late although its owners are healthy.
 pub(crate) fn may_be_late(limits: &[LimitSpec], timeout: Duration) -> bool {
     is_short_for(limits.iter().map(|spec| &spec.limit), timeout)
+}
+
+/// Until when a check under these limits is followed up if it misses its `deadline`.
+pub(crate) fn grace_end(limits: &[LimitSpec], deadline: Time) -> Time {
+    deadline + grace(limits.iter().map(|spec| &spec.limit))
 }
 
 /// Whether a batch of urgent checks has these limits. Such checks are batched only with each other.

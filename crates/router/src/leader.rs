@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
 use leasehold_lease::recall::{Notice, Recalls};
-use leasehold_limit::late::{GRACE, is_short};
+use leasehold_limit::late::is_short;
 use leasehold_model::{Nanos, Stamp};
 use leasehold_shard::{
     Acquire, Batch, Bounds, Charge, Command, Entry, Exchange, Frame, LimitSpec, RefillLease, Reply, Shard,
@@ -188,8 +188,7 @@ impl<T> Leader<T> {
         }
     }
 
-    /// Answers a batch at once, or queues what it cannot answer for an entry. After `timeout` nothing more is done for it,
-    /// unless it [fails open](leasehold_limit::late).
+    /// Answers a batch at once, or queues what it cannot answer for an entry. After `timeout` nothing more is done for it.
     pub fn submit(
         &mut self,
         replica: Replica<'_>,
@@ -221,11 +220,7 @@ impl<T> Leader<T> {
             }
             replies.push(reply);
         }
-        let is_urgent = late::is_urgent(&batch.limits);
-        // The timeout of a multi-shard check includes the grace period already.
-        let deadline =
-            replica.at.after(nanos(if is_urgent && is_short(timeout) { timeout + GRACE } else { timeout }));
-        let is_answered = is_urgent && self.answer_urgent(replica, &batch, &mut replies);
+        let is_answered = late::is_urgent(&batch.limits) && self.answer_urgent(replica, &batch, &mut replies);
         // An empty batch moves the shard's time, which takes an entry.
         if !replies.is_empty() && replies.iter().all(Option::is_some) {
             return Submitted::Done(Ok(replies.into_iter().flatten().collect()));
@@ -241,7 +236,7 @@ impl<T> Leader<T> {
             ticket,
             batch,
             replies,
-            deadline,
+            deadline: replica.at.after(nanos(timeout)),
             has_short_timeout: is_short(timeout),
         });
         submitted

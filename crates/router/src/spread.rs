@@ -17,7 +17,7 @@ mod split;
 
 use leasehold_control::FeatureLevels;
 use leasehold_limit::CommitMode;
-use leasehold_limit::late::{GRACE, WhenLate, is_sent_overdue};
+use leasehold_limit::late::WhenLate;
 use leasehold_model::ShardId;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, Command, LeaseCommand, LimitSpec, Refund, Refusal, Reply, Reset};
@@ -106,21 +106,12 @@ impl<H: Host> Router<H> {
                 let rolls_back =
                     when_late == WhenLate::RollBack && request_id::drop_sidecar_id(&mut batch, timeout);
                 let call = self.shard_call(shard, batch);
-                let replies = call.replies(deadline, deadline).await;
-                // Any later, a sidecar could time out and fail open.
-                let halfway = arrived + timeout / 2;
-                if let Ok([refusal]) = replies.as_deref()
-                    && let Some(store) = call.store_refusal(refusal, deadline)
-                    && let Some(Ok(stored)) = Box::pin(timeout_at(self.host(), halfway, store)).await
-                {
-                    return Ok(vec![stored]);
+                if when_late == WhenLate::Charge {
+                    return self.run_urgent(call, arrived, deadline).await;
                 }
+                let replies = call.replies(deadline, deadline).await;
                 if rolls_back && replies == Err(RequestError::Deadline) {
                     self.roll_back_late(call, shards, deadline);
-                } else if replies == Err(RequestError::Unreached)
-                    && is_sent_overdue(call.batch().limits.iter().map(|spec| &spec.limit), timeout)
-                {
-                    self.charge_late(call);
                 }
                 replies
             }
@@ -133,11 +124,32 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Sends a check in the background that has failed open without reaching its leader.
-    fn charge_late(&self, call: ShardCall<H>) {
-        let Some(permit) = self.0.grace_permits.try_acquire() else { return };
-        let deadline = self.host().now() + GRACE;
-        self.host().spawn(Box::pin(async move { drop((call.reply(deadline).await, permit)) }));
+    /// Answers a check of one shard that fails open by its deadline. Its call goes on, through a change of leader if need be,
+    /// because the caller has passed.
+    async fn run_urgent(
+        &self,
+        call: ShardCall<H>,
+        arrived: Time,
+        deadline: Time,
+    ) -> Result<Vec<Reply>, RequestError> {
+        let (host, permit) = (self.host(), self.0.grace_permits.try_acquire());
+        let call_ends =
+            if permit.is_some() { late::grace_end(&call.batch().limits, deadline) } else { deadline };
+        let work = Box::pin(async move {
+            let _permit = permit;
+            (call.replies(deadline, call_ends).await, call)
+        });
+        let (replies, call) =
+            timeout_at(host, deadline, Uncancellable::new(host, work)).await.ok_or(RequestError::Deadline)?;
+        // Any later, a sidecar could time out and fail open.
+        let halfway = arrived + deadline.since(arrived) / 2;
+        if let Ok([refusal]) = replies.as_deref()
+            && let Some(store) = call.store_refusal(refusal, deadline)
+            && let Some(Ok(stored)) = Box::pin(timeout_at(host, halfway, store)).await
+        {
+            return Ok(vec![stored]);
+        }
+        replies
     }
 
     /// What an acquire would be answered now. Takes and records nothing.

@@ -274,7 +274,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                 if rolls_back && is_unknown && self.parts.len() > 1 {
                     // A short limit soon recovers by itself, and the retries of a whole outage could empty it at once.
                     let resolve_by = if part.acquire.writes_behind(&part.limits) {
-                        self.deadline + GRACE
+                        late::grace_end(&part.limits, self.deadline)
                     } else {
                         now + ROLLBACK_TIMEOUT
                     };

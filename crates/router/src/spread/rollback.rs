@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use leasehold_limit::late::GRACE;
 use leasehold_model::{RequestId, ShardId, Stamp};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Command, Refund, RefundItem, Refusal, Reply};
@@ -14,7 +13,7 @@ use leasehold_shard::{Acquire, Acquired, Command, Refund, RefundItem, Refusal, R
 use super::split::{Part, rollback_items, split_acquire};
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
-use crate::{Count, Host, RequestError, Router, Time};
+use crate::{Count, Host, RequestError, Router, Time, late};
 
 /// A rollback is retried for this long, and so is a part whose outcome is unknown; then the tokens are wasted. Longer than
 /// an election, and no longer than replies are remembered.
@@ -106,7 +105,8 @@ impl<H: Host> Router<H> {
         {
             // As for any part under this node's id, the rollback gets an id of its own.
             part.acquire.id = None;
-            self.roll_back_unknown(part, call, None, deadline + GRACE);
+            let resolve_by = late::grace_end(&part.limits, deadline);
+            self.roll_back_unknown(part, call, None, resolve_by);
         }
     }
 

@@ -11,7 +11,6 @@ use std::task::Poll;
 
 use futures_util::future::{FutureExt as _, join_all};
 use leasehold_limit::Operation;
-use leasehold_limit::late::GRACE;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, LimitSpec, Reply};
 use parking_lot::Mutex;
@@ -119,7 +118,7 @@ impl<H: Host> Router<H> {
         } else if late::is_urgent(&batch.limits)
             && let Some(permit) = self.0.grace_permits.try_acquire()
         {
-            (permit, deadline + GRACE)
+            (permit, late::grace_end(&batch.limits, deadline))
         } else {
             (self.multi_shard_permit()?, deadline)
         };
