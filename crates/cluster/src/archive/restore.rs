@@ -195,9 +195,11 @@ fn initial_state(
 
 fn initial_shard_state(saved: &[u8], at: Stamp) -> Result<Vec<u8>, Box<dyn Error>> {
     let bounds = Bounds::default();
-    let replication =
-        snapshot::read_shard(&mut &*saved, saved.len() as u64, bounds)?.replication().for_new_cluster();
-    let mut values = snapshot::decode_snapshot(saved)?;
+    let (mut values, replication) = {
+        let mut shard = snapshot::read_shard(&mut &*saved, saved.len() as u64, bounds)?;
+        shard.end_refill_lease();
+        (shard.snapshot(), shard.replication().for_new_cluster())
+    };
     values.prepare_for_new_cluster(at);
     let mut state = Vec::new();
     snapshot::write_shard(&Shard::restore(values, bounds)?.with_replication(replication).view(), &mut state)?;

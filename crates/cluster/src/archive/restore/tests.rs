@@ -3,10 +3,12 @@
 use std::fs;
 
 use leasehold_control::{Cluster, Command, Control};
-use leasehold_limit::{Algorithm, CommitMode, Limit, RetryAfter, TokenRequest, Window};
+use leasehold_limit::{
+    Algorithm, CommitMode, Consistency, Limit, RegionCopy, RetryAfter, TokenRequest, Window,
+};
 use leasehold_model::{Key, Nanos, RulesVersion, TenantId};
 use leasehold_placement::{Placement, ShardMap};
-use leasehold_shard::{Acquire, Batch, Demand, Entry, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Batch, Demand, Entry, LimitSpec, Reply, Streams, Topology};
 use tempfile::TempDir;
 
 use super::*;
@@ -58,18 +60,26 @@ fn a_restored_directory_has_a_new_cluster_id() {
     assert!(into.data.join("groups/0").is_dir() && into.data.join("groups/1").is_dir());
 }
 
+fn daily_quota() -> Limit {
+    Limit::new(Algorithm::FixedWindow(Window::Epoch), 3_000, Nanos::from_secs(86_400)).unwrap()
+}
+
+fn check(limit: &Limit, cost: u64) -> Batch {
+    let limit = limit.clone().with_commit_mode(CommitMode::WriteBehind);
+    let spec = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
+    let demand = Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(cost), shadow: false };
+    let acquire = Acquire { demands: vec![demand], ..Acquire::default() };
+    Batch {
+        limits: vec![spec],
+        commands: vec![leasehold_shard::Command::Acquire(acquire)],
+        ..Batch::default()
+    }
+}
+
 #[test]
 fn a_crashs_charge_starts_no_lockout_after_a_restore() {
     let (day, at) = (Nanos::from_secs(86_400), Stamp(WALL.0));
-    let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 3_000, day).unwrap();
-    let limit = limit.with_block_for(day).with_commit_mode(CommitMode::WriteBehind);
-    let spec = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
-    let check = |cost| {
-        let demand = Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(cost), shadow: false };
-        let acquire = Acquire { demands: vec![demand], ..Acquire::default() };
-        let commands = vec![leasehold_shard::Command::Acquire(acquire)];
-        Batch { limits: vec![spec.clone()], commands, ..Batch::default() }
-    };
+    let check = |cost| check(&daily_quota().with_block_for(day), cost);
     let mut shard = Shard::standalone(Bounds::default());
     shard.apply_entry(&Entry { at, batch: check(1), holder: Some(1), renew: true, ..Entry::default() });
     // The takeover charges 3 tokens.
@@ -85,6 +95,30 @@ fn a_crashs_charge_starts_no_lockout_after_a_restore() {
         replies => panic!("{replies:?}"),
     };
     assert_eq!((0..10).position(is_locked_out), Some(3));
+}
+
+#[test]
+fn a_shard_that_has_had_a_crash_replicates_to_other_regions_after_a_restore() {
+    let at = Stamp(WALL.0);
+    let join_two_regions = |shard: &mut Shard, epoch| {
+        let exchange = Streams::default().start_entry(shard, Some(Topology::new(epoch, (0, 2), (0, 0))), at);
+        shard.apply_entry_with(&Entry { at, ..Entry::default() }, &exchange);
+    };
+    let mut shard = Shard::new(Bounds::default());
+    join_two_regions(&mut shard, 3);
+    shard.apply_entry(&Entry { at, holder: Some(1), renew: true, ..Entry::default() });
+    shard.apply_entry(&Entry { at, ..Entry::default() });
+    let mut saved = Vec::new();
+    snapshot::write_shard(&shard.view(), &mut saved).unwrap();
+
+    let state = initial_shard_state(&saved, at).unwrap();
+
+    let mut shard = snapshot::read_shard(&mut &*state, state.len() as u64, Bounds::default()).unwrap();
+    // The epochs of a restored cluster begin again.
+    join_two_regions(&mut shard, 0);
+    let copy = RegionCopy::new(0, 2, Consistency::Eventual).unwrap();
+    shard.apply(&check(&daily_quota().with_region_copy(copy), 1), at);
+    assert_eq!(shard.replication().backlog(), 1);
 }
 
 #[test]
