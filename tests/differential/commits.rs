@@ -69,6 +69,22 @@ fn a_few_requests_a_second_are_answered_from_memory() {
 }
 
 #[test]
+fn a_quota_is_answered_from_memory_whatever_its_burst_and_failure_mode_are() {
+    let fields = [
+        "limit: 10000/day, burst: 100",
+        "limit: 1000/hour, burst: 20",
+        "limit: 500/hour, burst: 2000",
+        "limit: 1200/hour, on_unavailable: local",
+        "limit: 5000/day, on_unavailable: local",
+        "limit: 100k/month, on_unavailable: local, local_share: 0.25",
+    ];
+    for text in fields.map(|rule| rules(&[rule])) {
+        let call = |nth: u64, _: &mut Rng| vec![Call::check(&nth.to_string(), 1)];
+        assert_eq!([0, 3].map(|process| logged(&text, process, call)), [0; 2], "{text}");
+    }
+}
+
+#[test]
 fn only_the_start_of_a_lockout_commits() {
     for limit in ["10/s, burst: 50", "1000/hour", "10000/hour", "100k/month, algorithm: fixed_window"] {
         let text = rules(&[&format!("limit: {limit}, block_for: 1h")]);

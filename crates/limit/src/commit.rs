@@ -57,8 +57,12 @@ impl Limit {
         if short > 0 || commits_first {
             return short;
         }
-        let size = self.n().min(self.cap());
-        let long = (size / LONG_DIVISOR).min((size / LARGE_DIVISOR).clamp(LONG_UNITS, UNITS_MAX));
+        // The `n` of a bucket can be far below its size: less a fallback reserve, 1,200 an hour are 3 in 10 s.
+        let size = if self.refill_time(self.cap()) <= LONG_PERIOD_MAX { self.cap() } else { self.n() };
+        let despite_small_burst = u64::from(self.n() >= LONG_DIVISOR && self.cap() >= CAPACITY_DIVISOR);
+        let long = (size / LONG_DIVISOR)
+            .min((size / LARGE_DIVISOR).clamp(LONG_UNITS, UNITS_MAX))
+            .max(despite_small_burst);
         // A limit of one token would refuse every key after a crash.
         let small = |recovery| {
             u64::from((2..CAPACITY_DIVISOR).contains(&self.cap()) && recovery <= SMALL_RECOVERY_MAX)
@@ -87,6 +91,13 @@ impl Limit {
     pub fn has_exact_lockout(&self) -> bool {
         self.block_for().is_some()
             && (self.allowance() == 0 || self.refill_time(self.cap()) > LONG_PERIOD_MAX)
+    }
+
+    /// Whether it has a lockout and is small or slow to refill, so that the second charge of a resent check could start that.
+    #[must_use]
+    pub fn may_lock_out_on_resend(&self) -> bool {
+        self.block_for().is_some()
+            && (self.uncommitted_max() == 0 || self.crash_charge_duration() > UNCOMMITTED_LOSS_MAX)
     }
 
     /// How long a crash's charge is taken to last. A sliding counter remembers two windows. A bucket remembers until it is
@@ -127,7 +138,7 @@ impl Limit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Window;
+    use crate::{Share, Window};
 
     fn limit(algorithm: Algorithm, n: u64, secs: u64) -> Limit {
         Limit::new(algorithm, n, Nanos::from_secs(secs)).unwrap()
@@ -174,6 +185,19 @@ mod tests {
         ];
         assert_eq!(limits.each_ref().map(Limit::allowance), [0, 1, 2, 5, 0, 500, 1_000]);
         assert_eq!(limits.map(|limit| limit.with_commit_mode(CommitMode::WriteThrough).allowance()), [0; 7]);
+    }
+
+    #[test]
+    fn a_slow_bucket_keeps_an_allowance_with_a_small_burst_or_a_fallback_reserve() {
+        let daily = |n, burst| limit(Algorithm::TokenBucket { burst }, n, 86_400);
+        let limits =
+            [daily(10_000, 100), daily(1_000, 10), daily(999, 100), daily(10_000, 9), daily(1, 5_000)];
+        assert_eq!(limits.each_ref().map(Limit::allowance), [1, 1, 0, 0, 0]);
+        for (n, secs) in [(1_200, 3_600), (1_300, 3_600), (5_000, 86_400), (100_000, 30 * 86_400)] {
+            let owners = Share::without(100_000).scale(&bucket(n, secs)).unwrap();
+            assert_eq!(owners.allowance(), bucket(n / 10 * 9, secs).allowance(), "{owners:?}");
+            assert!(owners.allowance() > 0);
+        }
     }
 
     #[test]

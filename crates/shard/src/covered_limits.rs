@@ -72,10 +72,12 @@ impl CoveredLimits {
         }
     }
 
-    /// Forgets the takeovers whose charge has left every counter. A sliding counter remembers two periods.
+    /// Forgets the takeovers whose charge has left every counter. A sliding counter remembers two periods, and a bucket
+    /// can take many to refill.
     pub(crate) fn expire(&mut self, at: Stamp) {
         self.0.retain(|spec, coverage| {
-            coverage.takeovers.retain(|&takeover| at.since(takeover).0 / 2 <= spec.limit.period().0);
+            let period = || spec.limit.period().max(spec.limit.refill_time(spec.limit.cap()));
+            coverage.takeovers.retain(|&takeover| at.since(takeover).0 / 2 <= period().0);
             at < coverage.until || !coverage.takeovers.is_empty()
         });
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_control::Control;
 use leasehold_limit::late::{GRACE, WhenLate};
-use leasehold_limit::{CommitMode, Operation, UNCOMMITTED_LOSS_MAX};
+use leasehold_limit::{CommitMode, Operation};
 use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_shard::{
     Acquire, Batch, Command, LimitSpec, ROUTED_REFUND_SALT, Refusal, Reply, Reset, Settled,
@@ -85,12 +85,7 @@ pub(super) fn choose_ids_and_denial_caching(batch: &mut Batch, random: impl Fn()
 /// Returns whether the check is now this node's own to roll back.
 pub(super) fn drop_sidecar_id(batch: &mut Batch, timeout: Duration) -> bool {
     let is_hurried = late::may_be_late(&batch.limits, timeout);
-    // Under a limit that is small or slow to refill, the second charge of a resent check could start a lockout.
-    let risks_lockout = |LimitSpec { limit, .. }: &LimitSpec| {
-        limit.block_for().is_some()
-            && (limit.uncommitted_max() == 0 || limit.crash_charge_duration() > UNCOMMITTED_LOSS_MAX)
-    };
-    if !is_hurried && batch.limits.iter().any(risks_lockout) {
+    if !is_hurried && batch.limits.iter().any(|spec| spec.limit.may_lock_out_on_resend()) {
         return false;
     }
     let is_check = batch.limits.iter().all(|spec| {

@@ -87,6 +87,18 @@ fn a_takeover_charges_the_long_limits_in_use_and_no_others() {
 }
 
 #[test]
+fn an_absent_counter_keeps_a_takeovers_charge_until_it_has_refilled() {
+    let limit = Limit::new(Algorithm::TokenBucket { burst: 5_400 }, 1, Nanos::from_secs(16)).unwrap();
+    let spec = LimitSpec { limit: limit.with_commit_mode(CommitMode::WriteBehind), ..per_minute_bucket() };
+    let mut group = LeaderAndShard::with_lease_covering(&spec);
+    assert!(group.check_from_memory(&spec, 1, 5));
+    group.fail_over();
+    group.now = group.now.after(Nanos::from_secs(40));
+    group.decide(&spec, 2, 10);
+    assert_eq!(group.remaining(&spec, 1), 5_397);
+}
+
+#[test]
 fn crashes_cost_at_most_a_hundredth_of_a_window() {
     let (spec, mut from_memory) = (daily_quota(3_000), 0);
     let mut group = LeaderAndShard::with_lease_covering(&spec);
