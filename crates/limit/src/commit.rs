@@ -21,7 +21,7 @@ const UNITS_MAX: u64 = 1_000;
 const WINDOW_MAX: Nanos = Nanos::from_secs(60);
 /// Deciding from memory copies a counter's state, which for a sliding log grows with its limit.
 const LOG_UNITS_MAX: u64 = 1_000;
-/// A crash costs a long limit at most one part in this many.
+/// A crash costs a long limit at most one part in this many of its size, or of its rate if its burst is small.
 const LONG_DIVISOR: u64 = 1_000;
 /// This allowance of a long limit serves any key that is too quiet for a lease, at a cost of 1.
 const LONG_UNITS: u64 = 5;

@@ -18,7 +18,7 @@ use crate::replication::codec::codec;
 const COVERED_FOR: Nanos = Nanos::from_secs(10);
 /// While a takeover's charge lasts, it is not covered for this long, so that the several elections of one outage charge it once.
 const PAUSE: Nanos = Nanos::from_secs(15);
-/// Takeovers per limit. Each costs a long limit at most 0.1 %. At the bound its checks commit
+/// Takeovers per limit. Each costs a counter its allowance. At the bound its checks commit
 /// first, until the oldest charge has expired.
 const TAKEOVERS_MAX: usize = 10;
 /// Distinct limits of one shard. Checks under further ones commit first.
@@ -76,7 +76,9 @@ impl CoveredLimits {
     /// can take many to refill.
     pub(crate) fn expire(&mut self, at: Stamp) {
         self.0.retain(|spec, coverage| {
-            let period = || spec.limit.period().max(spec.limit.refill_time(spec.limit.cap()));
+            let limit = &spec.limit;
+            let charged_max = || limit.cap().min(limit.allowance() * TAKEOVERS_MAX as u64);
+            let period = || limit.period().max(limit.refill_time(charged_max()));
             coverage.takeovers.retain(|&takeover| at.since(takeover).0 / 2 <= period().0);
             at < coverage.until || !coverage.takeovers.is_empty()
         });
