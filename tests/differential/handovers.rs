@@ -143,3 +143,27 @@ fn a_caller_that_can_wait_notices_nothing() {
         check_usage(&world, &mut rng, send).await.map_err(|error| format!("{text}{error}"))
     });
 }
+
+#[test]
+fn the_checks_that_it_delays_lock_no_legal_caller_out() {
+    sweep(60, async |mut rng| {
+        let text = rules(
+            &[&format!("limit: 20/s, burst: {}, block_for: 10m", rng.pick(&[2, 3, 5])), "limit: 500/day"]
+                [..=rng.index(2)],
+        );
+        let (world, process) = (World::new(1, rng.below(u64::MAX), &text), rng.index(6));
+        let (start_ms, pause_ms) = (1_000 + rng.below(60), rng.pick(&[45, 90, 180]));
+        let check = async |nth: u64| {
+            pause(500 + 60 * nth).await;
+            world.send(process, &Call::check("a", 1).hurried()).await.is_allowed()
+        };
+        let handover = async {
+            pause(start_ms).await;
+            world.cluster.hand_over(Duration::from_millis(pause_ms)).await;
+        };
+
+        let (allowed, ()) = join(join_all((0..25).map(check)), handover).await;
+
+        expect(!allowed.contains(&false), (text, process, start_ms, pause_ms, allowed))
+    });
+}

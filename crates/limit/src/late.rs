@@ -16,6 +16,8 @@ const SHORT_TIMEOUT_EXTENDED: Duration = Duration::from_millis(400);
 pub const GRACE: Duration = Duration::from_millis(200);
 /// The same for an owner in another region, where each redirect to a new leader takes a round trip.
 const GRACE_EXTENDED: Duration = Duration::from_millis(600);
+/// The longest that a late check stays in progress.
+pub const FOLLOW_UP_MAX: Duration = SHORT_TIMEOUT_EXTENDED.saturating_add(GRACE_EXTENDED);
 
 /// What a request's failure mode means for its charge, if the owner's reply is late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -51,11 +53,16 @@ pub fn is_sent_overdue<'a>(mut limits: impl Iterator<Item = &'a Limit> + Clone, 
         && limits.all(|limit| limit.operation() != Operation::Hold && limit.block_for().is_none())
 }
 
-/// How long a late check under these limits is followed up. A reservation gets [`GRACE`], after which its settlement is repeated.
-pub fn grace<'a>(mut limits: impl Iterator<Item = &'a Limit> + Clone) -> Duration {
+/// How long a late check under these limits is followed up. A reservation gets no more than [`GRACE`], after which its
+/// settlement is repeated.
+pub fn grace<'a>(limits: impl Iterator<Item = &'a Limit> + Clone) -> Duration {
     let is_extended = limits.clone().any(Limit::has_owner_region)
-        && limits.all(|limit| limit.operation() != Operation::Hold);
-    if is_extended { GRACE_EXTENDED } else { GRACE }
+        && limits.clone().all(|limit| limit.operation() != Operation::Hold);
+    // Delayed checks arrive together. More than half a burst of them could lock a legal caller out.
+    limits
+        .filter(|limit| limit.block_for().is_some() && limit.when_late() == WhenLate::Charge)
+        .map(|limit| Duration::from_nanos(limit.refill_time(limit.cap()).0 / 2))
+        .fold(if is_extended { GRACE_EXTENDED } else { GRACE }, Duration::min)
 }
 
 /// As [`is_short`], but allows for reservations and for owners in other regions.

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use leasehold_control as control;
+use leasehold_limit::late::FOLLOW_UP_MAX;
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{NodeId, TraceContext};
 use leasehold_shard::{Batch, Command, Reply};
@@ -116,7 +117,7 @@ struct InFlightMessage {
     kind: Kind,
     to: NodeId,
     sent_at: Time,
-    /// Whether the callers' deadlines made the timeout shorter than the route's.
+    /// Whether the callers' deadlines set the timeout, and not the route.
     cut_short: bool,
     /// The calls in the message, each with its number of commands.
     calls: Vec<(CallId, usize)>,
@@ -304,7 +305,7 @@ impl Calls {
             let Some(call) = self.remove(id) else { continue };
             if let Some(failed) = failed {
                 self.attempt_failed(id, call, failed, true, now);
-            } else if matches!(call.kind, Kind::Urgent | Kind::Returned) && replies == [late::SEND_AGAIN] {
+            } else if call.kind.is_urgent() && replies == [late::SEND_AGAIN] {
                 let had_unknown_outcome = call.had_unknown_outcome
                     || matches!(&call.request, Request::Commands(batch) if late::may_stay_queued(&batch.limits));
                 self.enqueue(id, Call { kind: Kind::Returned, had_unknown_outcome, ..call });
@@ -424,19 +425,12 @@ impl Calls {
             self.meters.count_all(Count::Forwarded, commands);
         }
         self.next_id += 1;
-        let (id, timeout) = (MessageId(self.next_id), route_timeout.min(deadline.since(now)));
-        self.in_flight.insert(
-            id,
-            InFlightMessage {
-                group,
-                kind,
-                to,
-                sent_at: now,
-                cut_short: timeout < route_timeout,
-                calls,
-                is_batch,
-            },
-        );
+        let (id, left) = (MessageId(self.next_id), deadline.since(now));
+        // A check whose caller has passed stays with a slow leader. A second copy without an id would be charged too.
+        let cut_short = left < route_timeout || (kind.is_urgent() && left <= FOLLOW_UP_MAX);
+        let timeout = if cut_short { left } else { route_timeout };
+        self.in_flight
+            .insert(id, InFlightMessage { group, kind, to, sent_at: now, cut_short, calls, is_batch });
         Some(Message { id, to, group, request, timeout, traces })
     }
 

@@ -43,7 +43,7 @@ pub(crate) enum Attempt {
     Unreachable,
     /// No response within the route's timeout.
     Silent,
-    /// No response by the caller's deadline, which came before the route's timeout.
+    /// No response by the caller's deadline, which stood in for the route's timeout.
     CallerTimedOut { sent_at: Time },
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Shared<H> {
     /// For finding out what a shard charged that did not answer. Separate, so that one failed shard does not crowd out the
     /// rollbacks of healthy ones.
     pub(crate) unknown_outcome_permits: Permits,
-    /// For checks that fail open to outlive their deadline. Further ones end with it.
+    /// For multi-shard checks that fail open to outlive their deadline. Further ones end with it.
     pub(crate) grace_permits: Permits,
     /// For usage reports to outlive their deadline.
     pub(crate) report_permits: Permits,

@@ -125,20 +125,15 @@ impl<H: Host> Router<H> {
     }
 
     /// Answers a check of one shard that fails open by its deadline. Its call goes on, through a change of leader if need be,
-    /// because the caller has passed.
+    /// because the caller has passed. The shard's queue bounds such calls.
     async fn run_urgent(
         &self,
         call: ShardCall<H>,
         arrived: Time,
         deadline: Time,
     ) -> Result<Vec<Reply>, RequestError> {
-        let (host, permit) = (self.host(), self.0.grace_permits.try_acquire());
-        let call_ends =
-            if permit.is_some() { late::grace_end(&call.batch().limits, deadline) } else { deadline };
-        let work = Box::pin(async move {
-            let _permit = permit;
-            (call.replies(deadline, call_ends).await, call)
-        });
+        let (host, call_ends) = (self.host(), late::grace_end(&call.batch().limits, deadline));
+        let work = Box::pin(async move { (call.replies(deadline, call_ends).await, call) });
         let (replies, call) =
             timeout_at(host, deadline, Uncancellable::new(host, work)).await.ok_or(RequestError::Deadline)?;
         // Any later, a sidecar could time out and fail open.

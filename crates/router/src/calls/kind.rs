@@ -58,12 +58,13 @@ impl Kind {
         batch.commands.iter().map(kind).max().unwrap_or(Self::AfterCommit)
     }
 
+    pub(super) const fn is_urgent(self) -> bool {
+        matches!(self, Self::Urgent | Self::Returned)
+    }
+
     /// The bound on the messages in flight. Urgent checks are sent every millisecond, even while a slow disk holds up earlier ones.
     pub(super) const fn in_flight_max(self) -> usize {
-        match self {
-            Self::Urgent | Self::Returned => 256,
-            Self::FromMemory | Self::AfterCommit | Self::Unhurried | Self::Registration | Self::Preview => 16,
-        }
+        if self.is_urgent() { 256 } else { 16 }
     }
 
     /// How long commands wait behind a message that is sent while `earlier` ones are in flight.

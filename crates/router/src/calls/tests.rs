@@ -2,8 +2,10 @@
 //!
 //! A call that may have been applied fails with `Deadline`. Every other error promises that nothing was done.
 
-use leasehold_model::{Key, ShardId};
-use leasehold_shard::{Acquire, Reset};
+use leasehold_limit::late::WhenLate;
+use leasehold_limit::{Algorithm, Limit};
+use leasehold_model::{Key, Nanos, RulesVersion, ShardId, Stamp, TenantId};
+use leasehold_shard::{Acquire, LimitSpec, Reset};
 
 use super::kind::{BATCH_DELAY_MAX, BATCH_DELAY_MIN};
 use super::*;
@@ -265,4 +267,25 @@ fn a_stopped_router_leaves_nobody_waiting() {
     assert_eq!(outcome(&mut sent), Some(Err(RequestError::Deadline)));
     assert_eq!(outcome(&mut queued), Some(Err(RequestError::Stopping)));
     assert_eq!(outcome(&mut node.start(1)), Some(Err(RequestError::Stopping)));
+}
+
+#[test]
+fn a_slow_leader_gets_a_late_check_once_and_is_not_skipped() {
+    let limit =
+        Limit::new(Algorithm::SlidingLog, 5, Nanos::from_secs(1)).unwrap().with_when_late(WhenLate::Charge);
+    let limits = vec![LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit }];
+    let batch = Batch { limits, commands: vec![Command::Acquire(Acquire::default())], ..Batch::default() };
+    let mut node = Node::new();
+    let (mut late, _) =
+        node.calls.start(SHARD, Request::Commands(Arc::new(batch)), node.now + FOLLOW_UP_MAX, None);
+    let sent = node.poll().remove(0);
+
+    node.now = node.now + sent.timeout;
+    node.respond(&sent, Response::TimedOut);
+
+    assert!(node.poll().is_empty());
+    assert_eq!(outcome(&mut late), Some(Err(RequestError::Deadline)));
+    let _next = node.start(1);
+    let leader_only = |_| Leaders::Elsewhere { followed: Some(sent.to), others: Vec::new() };
+    assert_eq!(node.calls.poll(node.now, leader_only).0.len(), 1);
 }
