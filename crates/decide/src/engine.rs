@@ -12,6 +12,7 @@ mod quotas;
 mod reserve;
 mod retry;
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
@@ -61,6 +62,10 @@ pub struct Engine<A, H> {
     /// The tasks that charge checks which have failed open unsent.
     overdue_checks: LazyLock<TaskTracker>,
 }
+
+// Released code may rely on these. Servers, too, go on using an engine after a request has panicked.
+impl<A: RefUnwindSafe, H: UnwindSafe> UnwindSafe for Engine<A, H> {}
+impl<A: RefUnwindSafe, H: RefUnwindSafe> RefUnwindSafe for Engine<A, H> {}
 
 impl<A: Authority, H: Host> Engine<A, H> {
     /// An engine whose requests may be charged to `demands_max` counters each; more are refused as invalid.

@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,6 +27,9 @@ pub struct RealDisk {
     /// Kept open for [`Disk::sync_dir`]. `None` after that has failed, because only one caller is told of a lost change.
     dir: Mutex<Option<File>>,
 }
+
+// Released code may rely on this. A sync that panics counts as failed.
+impl RefUnwindSafe for RealDisk {}
 
 impl RealDisk {
     /// Opens the directory, creating it and its parents if necessary.
