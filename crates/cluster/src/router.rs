@@ -95,6 +95,9 @@ impl Router {
         let (to_peers, outgoing) = mpsc::channel(frames::FRAMES_MAX);
         let leaders =
             Leaders::new(local, control, notifier, to_transfer, to_peers, Arc::clone(&meters), stop.clone());
+        leasehold_task::spawn(
+            stop.clone().run_until_cancelled_owned(Arc::clone(&leaders).enable_early_appends()),
+        );
         let host = NodeHost {
             leaders,
             transport,

@@ -366,6 +366,14 @@ impl Leaders {
         }
     }
 
+    /// Waits until no older release is left, with which sending an entry while it is still being written is unsafe.
+    pub(super) async fn enable_early_appends(self: Arc<Self>) {
+        let mut control = self.control.clone();
+        if control.wait_for(|control| control.feature_level() >= FeatureLevels::EARLY_APPENDS).await.is_ok() {
+            self.local_groups.runner.enable_early_appends();
+        }
+    }
+
     async fn commit_until_stopped(self: Arc<Self>, led: Arc<LedShard>) {
         self.stop.run_until_cancelled(self.commit_all(&led)).await;
         let mut leader = led.leader.lock();
@@ -382,10 +390,6 @@ impl Leaders {
                 let control = control.borrow_and_update();
                 // Which other regions the shard replicates its usage with.
                 topology = led.group.shard().and_then(|shard| peers::topology(&control, shard));
-                // Sending an entry while it is still being written is unsafe with older releases.
-                if control.feature_level() >= FeatureLevels::EARLY_APPENDS {
-                    self.local_groups.runner.enable_early_appends();
-                }
             }
             // The control state with the control leader's last confirmation of it, from which refill leases
             // derive.

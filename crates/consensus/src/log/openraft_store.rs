@@ -1,19 +1,20 @@
 //! Adapts one group's part of the log to openraft's storage traits.
 //!
-//! Invariant: a call returns only when its change is durable, so a group's votes and entries are never reordered. On a
-//! full disk, writes wait for space; the group is unavailable but readable. Any other failure has already been reported
-//! through `on_fatal`, and stops openraft.
+//! Invariant: a call returns only when its change is durable, so a group's votes and entries are never reordered. Only the
+//! mark that a stored vote has won may wait for the next append. On a full disk, writes wait for space; the group is
+//! unavailable but readable. Any other failure has already been reported through `on_fatal`, and stops openraft.
 
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{
-    AnyError, ErrorSubject, ErrorVerb, LeaderId, LogId, OptionalSend, RaftLogReader, StorageError,
-    StorageIOError,
+    AnyError, EntryPayload, ErrorSubject, ErrorVerb, LeaderId, LogId, OptionalSend, RaftLogReader,
+    StorageError, StorageIOError,
 };
 
 use super::arrivals::ArrivalTimes;
@@ -42,7 +43,12 @@ pub struct GroupStore {
     /// When this replica received each unapplied entry.
     arrival_times: ArrivalTimes,
     must_not_resume_leading: bool,
+    /// The replication of a running group. Only a store that has one defers reads and the mark of a won vote.
     observer: Option<Arc<dyn AppendObserver>>,
+    /// The stored vote, marked as won. The next append writes it.
+    won_vote: Option<Vote>,
+    /// openraft then gets no more placeholders, so that it meets the error itself and stops.
+    has_failed_read: Arc<AtomicBool>,
 }
 
 impl GroupStore {
@@ -55,6 +61,8 @@ impl GroupStore {
             arrival_times: ArrivalTimes::default(),
             must_not_resume_leading: false,
             observer: None,
+            won_vote: None,
+            has_failed_read: Arc::default(),
         }
     }
 
@@ -63,8 +71,46 @@ impl GroupStore {
         self.must_not_resume_leading = true;
     }
 
-    pub(crate) fn observe_appends(&mut self, observer: Arc<dyn AppendObserver>) {
+    /// Attaches the group's replication, which sees each append first and [reads uncached entries](Self::read_for_follower) itself.
+    pub(crate) fn attach_replication(&mut self, observer: Arc<dyn AppendObserver>) {
         self.observer = Some(observer);
+    }
+
+    pub(crate) fn last_log_id(&self) -> Option<LogId<u64>> {
+        self.log.state(self.group).last.map(codec::log_id)
+    }
+
+    /// Whether the stored vote is still for this leader. Another's is stored before any of its entries replaces one.
+    pub(crate) fn is_led_by(&self, leader: LeaderId<u64>) -> bool {
+        self.log.state(self.group).vote.is_some_and(|vote| LeaderId::new(vote.term, vote.node) == leader)
+    }
+
+    /// The first entries of `range`, or none if its start has been purged.
+    pub(crate) async fn read_for_follower(
+        &self,
+        range: Range<u64>,
+    ) -> Result<Vec<openraft::Entry<RaftTypes>>, Failure> {
+        let start = range.start;
+        let read = self.read(range, READ_BYTES).await;
+        let entries = read.inspect_err(|_| self.has_failed_read.store(true, Relaxed))?;
+        // After a concurrent purge, openraft would send the remaining entries as if they began at `start`. It sends an
+        // empty result as a heartbeat instead, and then retries.
+        let gap = entries.first().is_some_and(|first| first.log_id.index != start);
+        Ok(if gap { Vec::new() } else { entries })
+    }
+
+    /// Stands for several entries that would have to come from the disk, and has the id of the last. A new leader's search for the
+    /// end of a follower's log asks for thousands that the follower has. No follower accepts it, because of the gap before it.
+    fn placeholder(&self, range: Range<u64>) -> Option<openraft::Entry<RaftTypes>> {
+        let last = range.end.checked_sub(1).filter(|&last| last > range.start)?;
+        if self.observer.is_none()
+            || self.has_failed_read.load(Relaxed)
+            || self.log.read_cached(self.group, range, 1).is_some()
+        {
+            return None;
+        }
+        let id = self.log.entry_id(self.group, last)?;
+        Some(openraft::Entry { log_id: codec::log_id(id), payload: EntryPayload::Blank })
     }
 
     pub(crate) fn arrival_times(&self) -> ArrivalTimes {
@@ -134,11 +180,10 @@ impl RaftLogReader<RaftTypes> for GroupStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<openraft::Entry<RaftTypes>>, Failure> {
-        let entries = self.read(start..end, READ_BYTES).await?;
-        // After a concurrent purge, openraft would send the remaining entries as if they began at `start`. It sends an
-        // empty result as a heartbeat instead, and then retries.
-        let gap = entries.first().is_some_and(|first| first.log_id.index != start);
-        Ok(if gap { Vec::new() } else { entries })
+        match self.placeholder(start..end) {
+            Some(placeholder) => Ok(vec![placeholder]),
+            None => self.read_for_follower(start..end).await,
+        }
     }
 }
 
@@ -160,7 +205,12 @@ impl RaftLogStorage<RaftTypes> for GroupStore {
     async fn save_vote(&mut self, vote: &openraft::Vote<u64>) -> Result<(), Failure> {
         let leader = vote.leader_id;
         let vote = Vote { term: leader.term, node: leader.node_id, committed: vote.committed };
-        self.write_or(Change::Vote(vote), ErrorSubject::Vote).await
+        // The mark promises nothing, and its own sync would prolong every change of leader.
+        let only_marks = self.observer.is_some()
+            && vote.committed
+            && self.log.state(self.group).vote == Some(Vote { committed: false, ..vote });
+        self.won_vote = only_marks.then_some(vote);
+        if only_marks { Ok(()) } else { self.write_or(Change::Vote(vote), ErrorSubject::Vote).await }
     }
 
     async fn read_vote(&mut self) -> Result<Option<openraft::Vote<u64>>, Failure> {
@@ -182,7 +232,14 @@ impl RaftLogStorage<RaftTypes> for GroupStore {
         }
         let entries: Vec<Entry> = entries.iter().map(codec::encode).collect();
         self.arrival_times.record(&entries, clock::now());
-        let written = self.write(Change::Append(entries)).await;
+        let written = match self.won_vote.take() {
+            Some(vote) => {
+                let both =
+                    tokio::join!(biased; self.write(Change::Vote(vote)), self.write(Change::Append(entries)));
+                both.0.and(both.1)
+            }
+            None => self.write(Change::Append(entries)).await,
+        };
         callback.log_io_completed(written.map_err(io::Error::other));
         Ok(())
     }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::index::{Index, Run, SegmentFile};
 use super::record::{self, Record};
-use super::{Entry, GroupId, GroupState};
+use super::{Entry, EntryId, GroupId, GroupState};
 
 /// Reads a log concurrently with its writer.
 #[derive(Clone, Debug)]
@@ -108,6 +108,12 @@ impl Reader {
             Plan::Cached(entries) => Some(entries),
             Plan::Stored(_) => None,
         }
+    }
+
+    /// The id of a live entry.
+    pub(crate) fn entry_id(&self, group: GroupId, index: u64) -> Option<EntryId> {
+        let run = *self.index.lock().groups.get(&group)?.runs_of(index, index).next()?;
+        Some(EntryId { term: run.term, node: run.node, index })
     }
 
     /// Drops the entries up to and including `upto` from the cache. They can still be read from the disk.

@@ -70,7 +70,7 @@ pub(super) struct Group {
     pub(super) leadership: watch::Sender<Leadership>,
     /// The target of the handover in progress, or [`NO_NODE`].
     successor: AtomicU64,
-    /// When this replica last began a handover or was elected.
+    /// When this replica last began a handover, was named as a successor or was elected.
     leader_change_began: AtomicU64,
     /// The highest term of any append that was passed to openraft. An election holds the lock from its last check until it is
     /// triggered, so that no append renews a leader's lease in between.
@@ -130,15 +130,16 @@ impl Group {
         let leader_lease = Arc::new(LeaderLease::new(timing.lease, no_votes_until));
         let followers = Arc::new(Followers::default());
         // Lets a leader send an entry to its followers while it is still writing it.
-        let early = Arc::new(EarlyAppends::new(Arc::clone(&runner.has_early_appends)));
-        store.observe_appends(Arc::<EarlyAppends>::clone(&early));
+        let early = Arc::new(EarlyAppends::new(me, Arc::clone(&runner.has_early_appends)));
         let network = Network {
-            early,
+            early: Arc::clone(&early),
+            store: store.clone(),
             transport: transport.clone(),
             group: id,
             leader_lease: Arc::clone(&leader_lease),
             followers: Arc::clone(&followers),
         };
+        store.attach_replication(early);
         let raft_config = Arc::new(raft_config(config, id));
         let raft = Raft::new(me, raft_config, network, store, machine.clone()).await;
         let raft = raft.map_err(|error| CreateError::Io(io::Error::other(error)))?;
@@ -254,13 +255,17 @@ impl Group {
         Stamp(self.leader_change_began.load(Ordering::Acquire))
     }
 
+    pub(super) fn begin_leader_change(&self, now: Stamp) {
+        self.leader_change_began.store(now.0, Ordering::Release);
+    }
+
     /// Stops serving in favour of `node`. False when another handover is in progress.
     pub(super) fn begin_handover(&self, node: NodeId) -> bool {
         if self.successor().is_some() {
             return false;
         }
         // Stored first, so that whoever sees the successor also sees when the change began.
-        self.leader_change_began.store(clock::now().0, Ordering::Release);
+        self.begin_leader_change(clock::now());
         self.successor.compare_exchange(NO_NODE, node.0, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
@@ -283,7 +288,7 @@ impl Group {
                 if std::mem::replace(&mut vote, server_metrics.vote) != server_metrics.vote && vote.committed
                 {
                     if leads {
-                        self.leader_change_began.store(clock::now().0, Ordering::Release);
+                        self.begin_leader_change(clock::now());
                     } else {
                         // A rejection can reveal a leader without direct contact. openraft honours that leader's lease
                         // too.

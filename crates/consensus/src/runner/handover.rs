@@ -1,10 +1,11 @@
 //! Leadership transfers (*handovers*) to a chosen successor.
 //!
 //! Invariant: the old leader stops serving before another can be elected. Voters either wait out its lease, or are released
-//! from it by a resignation, which the old leader sends only after it has durably left its term.
+//! from it by a resignation, which the old leader sends only once no restart can resume its term.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +31,10 @@ const LEADER_CHANGE_MAX: Nanos = Nanos::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Release {
     LeaseExpiry,
+    /// The leader durably leaves its term first, because an older release would resume it after a crash.
     Resignation,
+    /// The successor syncs its candidacy while the leader leaves its term.
+    EarlyResignation,
 }
 
 impl Runner {
@@ -48,10 +52,17 @@ impl Runner {
     /// # Errors
     /// As for [`Self::transfer`].
     pub async fn resign(&self, group: GroupId, to: NodeId, within: Duration) -> Result<(), TransferError> {
-        self.hand_over(group, to, within, Release::Resignation).await
+        let is_early = self.0.has_early_appends.load(Relaxed);
+        self.hand_over(
+            group,
+            to,
+            within,
+            if is_early { Release::EarlyResignation } else { Release::Resignation },
+        )
+        .await
     }
 
-    /// Whether this node has just begun to hand the group over, or was just elected and does not serve yet.
+    /// Whether this node has just begun to hand the group over or to take it over, and nobody serves it yet.
     #[must_use]
     pub fn is_changing_leader(&self, group: GroupId) -> bool {
         self.0.group(group).is_some_and(|group| {
@@ -110,7 +121,8 @@ fn is_changing_leader(group: &Group, known: &Leadership) -> bool {
     match known.leader {
         Some(leader) if leader.0 != group.me => false,
         Some(_) => group.successor().is_some() || !known.serving,
-        None => group.successor().is_some(),
+        // The others can learn of a successor's election before it does.
+        None => group.successor().is_some() || change_time_left(group) > Duration::ZERO,
     }
 }
 
@@ -129,10 +141,13 @@ async fn complete_handover(group: &Group, term: u64, to: NodeId, release: Releas
     };
     group.progress.clone().wait_for(has_all).await.ok()?;
     let lease = Duration::from_nanos(group.leader_lease.duration().0);
-    if release == Release::Resignation {
+    if release != Release::LeaseExpiry {
         // openraft reports the end of the term late. Until then, a cancelled handover must not resume serving.
         group.leader_lease.resign(term);
-        if leave_term(group, term).await {
+        if release == Release::EarlyResignation {
+            // The successor's vote request waits behind `leave_term`.
+            tokio::join!(biased; leave_term(group, term), announce(group, term, to, lease));
+        } else if leave_term(group, term).await {
             announce(group, term, to, lease).await;
         }
     }
@@ -170,7 +185,7 @@ async fn announce(group: &Group, term: u64, to: NodeId, within: Duration) {
     let _ = group.transport.call(to, Kind::RESIGN, group.id, resignation, within).await;
 }
 
-/// `from` has left `term`, in which it led, and names its successor. False if this replica follows another leader.
+/// `from` is leaving `term`, in which it led, and names its successor. False if this replica follows another leader.
 pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, successor: NodeId) -> bool {
     if group.vote() != Vote::new_committed(term, from.0) {
         return false;
@@ -186,6 +201,7 @@ pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, succe
     }
     // No pre-vote: the others would answer that they have just had contact with a leader.
     let now = clock::now();
+    group.begin_leader_change(now);
     group.leader_lease.record_vote(now);
     group.election.lock().voted(now);
     group.raft.trigger().elect().await.is_ok()

@@ -362,7 +362,7 @@ impl Runner {
     }
 
     /// Lets shards send an entry to their followers while the leader writes it, so that a commit takes one disk sync
-    /// instead of two. Call it only once no older release can start on this log: that would resume its term after a
+    /// instead of two. A resignation is then sent early too. Call it only once no older release can start on this log: that would resume its term after a
     /// crash, and reuse the entry's id.
     pub fn enable_early_appends(&self) {
         self.0.has_early_appends.store(true, Ordering::Relaxed);

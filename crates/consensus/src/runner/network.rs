@@ -16,8 +16,8 @@ use bytes::Bytes;
 use leasehold_model::{Nanos, NodeId, Stamp};
 use leasehold_wire::raft::{self, RaftMessageError};
 use openraft::error::{
-    Fatal, InstallSnapshotError, NetworkError, PayloadTooLarge, RPCError, RaftError, ReplicationClosed,
-    StreamingError, Unreachable,
+    Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError,
+    Unreachable,
 };
 use openraft::metrics::RaftDataMetrics;
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
@@ -34,9 +34,10 @@ use super::messages;
 use super::snapshots::{SnapshotFile, snapshot_path};
 use crate::blocking::blocking;
 use crate::clock;
-use crate::transport::{BULK_BYTES, CallError, Kind, PAYLOAD_BYTES_MAX, Refusal, Transport};
+use crate::log::openraft_store::GroupStore;
+use crate::transport::{CallError, Kind, Refusal, Transport};
 use crate::types::{GroupId, RaftTypes};
-use append_task::AppendTask;
+use append_task::{AppendTask, is_bulk, is_placeholder};
 pub(super) use early::EarlyAppends;
 use early::Progress;
 
@@ -48,9 +49,6 @@ const LAST_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 /// For this long after an append, messages that only advance the commit index are skipped; the next append or heartbeat
 /// carries it. This is half a heartbeat interval, so the lease and the follower lag by at most 1.5 intervals.
 const COMMIT_INDEX_DELAY: Nanos = Nanos::from_millis(50);
-/// Entries that are committed already are sent in pieces (in *bulk*) above this size, because no request waits
-/// for them. Other entries are sent that way above [`BULK_BYTES`].
-const CATCH_UP_BYTES: usize = 8 << 10;
 /// Pause before a node that couldn't be reached is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(150);
 
@@ -60,6 +58,7 @@ type RpcError<E = RaftError<u64>> = RPCError<u64, EmptyNode, E>;
 pub(super) struct Network {
     pub(super) transport: Transport,
     pub(super) group: GroupId,
+    pub(super) store: GroupStore,
     pub(super) leader_lease: Arc<LeaderLease>,
     pub(super) followers: Arc<Followers>,
     /// Sends an entry to the followers while the leader is still writing it.
@@ -106,6 +105,7 @@ pub(super) struct Replica {
 struct Peer {
     transport: Transport,
     group: GroupId,
+    store: GroupStore,
     leader_lease: Arc<LeaderLease>,
     node: u64,
 }
@@ -127,6 +127,8 @@ enum Failure {
     Call(#[from] CallError),
     #[error("its answer can't be used: {0}")]
     Answer(#[from] RaftMessageError),
+    #[error("the entries that it lacks are purged, replaced or unreadable")]
+    EntriesGone,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -144,6 +146,7 @@ impl RaftNetworkFactory<RaftTypes> for Network {
         let peer = Peer {
             transport: self.transport.clone(),
             group: self.group,
+            store: self.store.clone(),
             leader_lease: Arc::clone(&self.leader_lease),
             node: target,
         };
@@ -164,6 +167,22 @@ impl Acknowledged {
             && request.prev_log_id <= Some(self.last)
             && now < self.sent.after(COMMIT_INDEX_DELAY)
     }
+
+    /// The reply to `request`, if the replica has its first entry already.
+    fn implied_reply(&self, request: &AppendEntriesRequest<RaftTypes>) -> Option<AppendEntriesResponse<u64>> {
+        let last = request.entries.last()?.log_id;
+        (request.vote == self.vote && request.prev_log_id < Some(self.last))
+            .then(|| success(Some(self.last), Some(last)))
+    }
+}
+
+/// The reply to a request that ends with `last`, from a replica whose log matches up to `matched`.
+fn success(matched: Option<LogId<u64>>, last: Option<LogId<u64>>) -> AppendEntriesResponse<u64> {
+    if matched < last {
+        AppendEntriesResponse::PartialSuccess(matched)
+    } else {
+        AppendEntriesResponse::Success
+    }
 }
 
 impl Replica {
@@ -174,20 +193,24 @@ impl Replica {
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         let (vote, sent) = (request.vote, clock::now());
         let last = request.entries.last().map(|entry| entry.log_id);
-        if let Some(early) = self.progress.lock().early.take_if(|early| early.is_for(&request)) {
+        if let Some(early) = self.progress.lock().early.take_if(|early| early.can_answer(&request)) {
             self.append_task = Some(early);
         }
-        if self.append_task.as_ref().is_some_and(|append_task| append_task.is_for(&request)) {
-            return self.finish_append_task(vote, last).await;
+        if let Some(append_task) = self.append_task.as_ref().filter(|task| task.can_answer(&request)) {
+            if append_task.previous == request.prev_log_id {
+                return self.finish_append_task(vote, last).await;
+            }
+            // It starts later in the log, so its failure says nothing about this request.
+            let _ = self.finish_append_task(vote, append_task.last).await;
+        }
+        if let Some(reply) = self.progress.lock().acknowledged.and_then(|known| known.implied_reply(&request))
+        {
+            return Ok(reply);
         }
         let payload = raft::encode(&messages::append_request(&request));
-        if payload.len() > PAYLOAD_BYTES_MAX && request.entries.len() > 1 {
-            let hint = u64::try_from(request.entries.len() / 2).unwrap_or(1);
-            return Err(PayloadTooLarge::new_entries_hint(hint).into());
-        }
-        if payload.len() > if last <= request.leader_commit { CATCH_UP_BYTES } else { BULK_BYTES } {
+        if is_placeholder(&request) || is_bulk(&request, &payload) {
             self.progress.lock().acknowledged = None;
-            self.append_task = Some(AppendTask::bulk(self.peer.clone(), &request, payload));
+            self.append_task = Some(AppendTask::bulk(self.peer.clone(), request));
             return self.finish_append_task(vote, last).await;
         }
         self.append_task.take_if(|_| last.is_some());
@@ -367,7 +390,7 @@ impl RaftNetwork<RaftTypes> for Replica {
 fn rpc_error(failure: Failure) -> RpcError {
     match failure {
         Failure::Call(CallError::Lost | CallError::Deadline) => NetworkError::new(&failure).into(),
-        Failure::Call(_) | Failure::Answer(_) => Unreachable::new(&failure).into(),
+        Failure::Call(_) | Failure::Answer(_) | Failure::EntriesGone => Unreachable::new(&failure).into(),
     }
 }
 

@@ -1,5 +1,5 @@
 //! An append to one follower in a task of its own. It is either *early*, sent while the leader
-//! is still writing the entry, or *bulk*, so large that it may take longer than openraft's append timeout.
+//! is still writing the entry, or *bulk*: so large or so old that it may take longer than openraft's append timeout.
 //!
 //! Invariant: its entries cross the link once. A large append outlives openraft's timeout, and the retry waits for the same
 //! task. openraft sends that follower nothing else meanwhile, so the task sends the heartbeats.
@@ -11,46 +11,47 @@ use bytes::Bytes;
 use leasehold_model::Stamp;
 use leasehold_wire::raft;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::{LogId, Vote};
+use openraft::{LogId, LogIdOptionExt, Vote};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{Failure, Peer};
+use super::{Failure, Peer, success};
 use crate::clock;
 use crate::runner::group::APPEND_TIMEOUT_MS;
 use crate::runner::messages;
-use crate::transport::{CallError, Kind};
+use crate::transport::{BULK_BYTES, CallError, Kind, PAYLOAD_BYTES_MAX};
 use crate::types::RaftTypes;
 
 /// How long the follower may take to answer once it has all the bytes.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Heartbeats in the time of one lease.
 const HEARTBEATS_PER_LEASE: u64 = 4;
+/// Entries that are committed already are sent in pieces above this size, because no request waits
+/// for them. Other entries are sent that way above [`BULK_BYTES`].
+const CATCH_UP_BYTES: usize = 8 << 10;
 
 type Reply = Result<AppendEntriesResponse<u64>, Failure>;
 
 /// An append in flight. Dropping it cancels it.
 pub(super) struct AppendTask {
     vote: Vote<u64>,
-    previous: Option<LogId<u64>>,
-    last: Option<LogId<u64>>,
+    pub(super) previous: Option<LogId<u64>>,
+    pub(super) last: Option<LogId<u64>>,
     pub(super) started: Stamp,
     task: JoinSet<Reply>,
 }
 
 impl AppendTask {
-    /// `payload` is the encoded request.
-    pub(super) fn bulk(peer: Peer, request: &AppendEntriesRequest<RaftTypes>, payload: Bytes) -> Self {
-        let (vote, previous) = (request.vote, request.prev_log_id);
-        let last = request.entries.last().map(|entry| entry.log_id);
-        Self::spawn(request, async move {
+    pub(super) fn bulk(peer: Peer, request: AppendEntriesRequest<RaftTypes>) -> Self {
+        let (vote, previous, last) = (request.vote, request.prev_log_id, last_id(&request));
+        Self::spawn(vote, previous, last, async move {
             // openraft bisects to find the end of a follower's log, so the entries may not fit, or be there already.
             let (fits, has_all) = tokio::try_join!(probe(&peer, vote, previous), probe(&peer, vote, last))?;
             if !fits.is_success() || has_all.is_success() {
                 return Ok(fits);
             }
             tokio::select! {
-                reply = peer.append(vote, peer.call_bulk(Kind::APPEND, payload, REPLY_TIMEOUT)) => reply,
+                reply = read_and_send(&peer, request) => reply,
                 never = send_heartbeats(&peer, vote) => match never {},
             }
         })
@@ -59,35 +60,74 @@ impl AppendTask {
     /// An append of ordinary size.
     pub(super) fn early(peer: Peer, request: &AppendEntriesRequest<RaftTypes>, payload: Bytes) -> Self {
         let (vote, timeout) = (request.vote, Duration::from_millis(APPEND_TIMEOUT_MS));
-        Self::spawn(
-            request,
-            async move { peer.append(vote, peer.call(Kind::APPEND, payload, timeout)).await },
-        )
+        Self::spawn(vote, request.prev_log_id, last_id(request), async move {
+            peer.append(vote, peer.call(Kind::APPEND, payload, timeout)).await
+        })
     }
 
     fn spawn(
-        request: &AppendEntriesRequest<RaftTypes>,
+        vote: Vote<u64>,
+        previous: Option<LogId<u64>>,
+        last: Option<LogId<u64>>,
         append: impl Future<Output = Reply> + Send + 'static,
     ) -> Self {
-        let (last, mut task) = (request.entries.last().map(|entry| entry.log_id), JoinSet::new());
+        let mut task = JoinSet::new();
         task.spawn(append);
-        Self { vote: request.vote, previous: request.prev_log_id, last, started: clock::now(), task }
+        Self { vote, previous, last, started: clock::now(), task }
     }
 
-    /// Whether `request` is this append. It may have more entries or fewer.
-    pub(super) fn is_for(&self, request: &AppendEntriesRequest<RaftTypes>) -> bool {
-        !request.entries.is_empty() && (request.vote, request.prev_log_id) == (self.vote, self.previous)
+    /// Whether its success shows that the follower has the first entries of `request`.
+    pub(super) fn can_answer(&self, request: &AppendEntriesRequest<RaftTypes>) -> bool {
+        !request.entries.is_empty() && request.vote == self.vote && request.prev_log_id <= self.previous
     }
 
     /// The reply to a request that ends with `last`. Cancel-safe.
     pub(super) async fn reply(&mut self, last: Option<LogId<u64>>) -> Reply {
-        let reply = self.task.join_next().await.and_then(Result::ok).ok_or(CallError::Lost)??;
-        Ok(if reply.is_success() && self.last < last {
-            AppendEntriesResponse::PartialSuccess(self.last)
-        } else {
-            reply
+        Ok(match self.task.join_next().await.and_then(Result::ok).ok_or(CallError::Lost)?? {
+            AppendEntriesResponse::Success => success(self.last, last),
+            AppendEntriesResponse::PartialSuccess(matched) => success(matched, last),
+            refusal @ (AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_)) => refusal,
         })
     }
+}
+
+/// Whether the store has left the entries of `request` on the disk, and only names the last.
+pub(super) fn is_placeholder(request: &AppendEntriesRequest<RaftTypes>) -> bool {
+    request.entries.first().is_some_and(|first| first.log_id.index != request.prev_log_id.next_index())
+}
+
+/// Whether `request`, encoded as `payload`, is sent in pieces.
+pub(super) fn is_bulk(request: &AppendEntriesRequest<RaftTypes>, payload: &Bytes) -> bool {
+    payload.len() > if last_id(request) <= request.leader_commit { CATCH_UP_BYTES } else { BULK_BYTES }
+}
+
+fn last_id(request: &AppendEntriesRequest<RaftTypes>) -> Option<LogId<u64>> {
+    request.entries.last().map(|entry| entry.log_id)
+}
+
+/// Sends as many entries of `request` as fit in one call.
+pub(super) async fn read_and_send(peer: &Peer, mut request: AppendEntriesRequest<RaftTypes>) -> Reply {
+    let (vote, last) = (request.vote, last_id(&request));
+    if is_placeholder(&request) {
+        let read = peer.store.read_for_follower(request.prev_log_id.next_index()..last.next_index()).await;
+        // This task outlives its term, after which those positions may hold the next leader's entries.
+        let is_own_log = peer.store.is_led_by(vote.leader_id);
+        request.entries =
+            read.ok().filter(|entries| is_own_log && !entries.is_empty()).ok_or(Failure::EntriesGone)?;
+    }
+    let payload = loop {
+        let payload = raft::encode(&messages::append_request(&request));
+        if payload.len() <= PAYLOAD_BYTES_MAX || request.entries.len() == 1 {
+            break payload;
+        }
+        request.entries.truncate(request.entries.len() / 2);
+    };
+    let reply = if is_bulk(&request, &payload) {
+        peer.append(vote, peer.call_bulk(Kind::APPEND, payload, REPLY_TIMEOUT)).await?
+    } else {
+        peer.append(vote, peer.call(Kind::APPEND, payload, REPLY_TIMEOUT)).await?
+    };
+    Ok(if reply.is_success() { success(last_id(&request), last) } else { reply })
 }
 
 /// An empty append, which succeeds if the follower has `entry`.

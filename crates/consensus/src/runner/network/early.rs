@@ -1,5 +1,6 @@
 //! Sends a new entry to the followers while the leader is still writing it. openraft replicates an entry only after the
-//! leader's sync, and then finds its append under way or answered.
+//! leader's sync, and then finds its append under way or answered. A follower that accepts the first entry of a term has all
+//! earlier ones, which also spares openraft's search for the end of its log.
 //!
 //! Invariant: openraft sees the reply only after that sync, so a committed entry is durable on the leader too. A follower
 //! is at most one entry ahead of the leader's disk.
@@ -10,7 +11,7 @@ use std::sync::{Arc, Weak};
 
 use leasehold_wire::raft;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{Entry, EntryPayload, LogId};
+use openraft::{Entry, EntryPayload, LogId, Vote};
 use parking_lot::Mutex;
 
 use super::append_task::AppendTask;
@@ -18,10 +19,11 @@ use super::{Acknowledged, Peer};
 use crate::log::openraft_store::AppendObserver;
 use crate::runner::messages;
 use crate::transport::BULK_BYTES;
-use crate::types::RaftTypes;
+use crate::types::{GroupId, RaftTypes};
 
 /// The followers to which one group's leader replicates.
 pub(in crate::runner) struct EarlyAppends {
+    me: u64,
     is_enabled: Arc<AtomicBool>,
     followers: Mutex<Vec<(Peer, Weak<Mutex<Progress>>)>>,
 }
@@ -37,8 +39,8 @@ pub(super) struct Progress {
 }
 
 impl EarlyAppends {
-    pub(in crate::runner) fn new(is_enabled: Arc<AtomicBool>) -> Self {
-        Self { is_enabled, followers: Mutex::default() }
+    pub(in crate::runner) fn new(me: u64, is_enabled: Arc<AtomicBool>) -> Self {
+        Self { me, is_enabled, followers: Mutex::default() }
     }
 
     /// Adds a follower, until the result is dropped.
@@ -52,19 +54,27 @@ impl EarlyAppends {
 
 impl AppendObserver for EarlyAppends {
     fn before_write(&self, entries: &[Entry<RaftTypes>]) {
-        let [Entry { log_id, payload: EntryPayload::Normal(proposal) }] = entries else { return };
-        if proposal.0.len() > BULK_BYTES || !self.is_enabled.load(Ordering::Relaxed) {
+        let [Entry { log_id, payload }] = entries else { return };
+        if log_id.leader_id.node_id != self.me || !self.is_enabled.load(Ordering::Relaxed) {
             return;
         }
-        for (peer, progress) in self.followers.lock().iter() {
+        let vote = Vote::new_committed(log_id.leader_id.term, self.me);
+        for (peer, progress) in
+            self.followers.lock().iter().filter(|(peer, _)| peer.group != GroupId::CONTROL)
+        {
             let Some(progress) = progress.upgrade() else { continue };
             let mut progress = progress.lock();
-            if let Some(Acknowledged { vote, last, .. }) = progress.acknowledged
-                && (vote.leader_id, last.index + 1) == (log_id.leader_id, log_id.index)
-            {
+            let previous = match payload {
+                EntryPayload::Blank => peer.store.last_log_id(),
+                EntryPayload::Normal(proposal) if proposal.0.len() <= BULK_BYTES => {
+                    progress.acknowledged.filter(|known| known.vote == vote).map(|known| known.last)
+                }
+                EntryPayload::Normal(_) | EntryPayload::Membership(_) => None,
+            };
+            if previous.is_some_and(|previous| previous.index + 1 == log_id.index) {
                 let request = AppendEntriesRequest {
                     vote,
-                    prev_log_id: Some(last),
+                    prev_log_id: previous,
                     entries: entries.to_vec(),
                     leader_commit: progress.committed,
                 };

@@ -1,9 +1,14 @@
-//! Which appends a leader skips: those that only carry the commit index, shortly after one that the follower has
-//! acknowledged.
+//! Which appends a leader does not send: those that only carry the commit index, shortly after one that the follower has
+//! acknowledged, those whose entries it has, and those of a term that has ended.
 
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, Entry, EntryPayload};
+use tokio::net::TcpListener;
 
 use super::*;
+use crate::disk::sim::SimDisk;
+use crate::log::{Log, LogConfig};
+use crate::transport::{Plain, TransportConfig};
 
 fn log_id(index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(3, 1), index)
@@ -36,4 +41,37 @@ fn only_commit_index_updates_are_skipped_and_only_briefly() {
     assert!(!acknowledged().can_skip(&request(8, Vec::new()), soon), "it isn't known to have that one");
     let later = AppendEntriesRequest { vote: Vote::new_committed(4, 1), ..request(7, Vec::new()) };
     assert!(!acknowledged().can_skip(&later, soon), "another term knows nothing of this one");
+}
+
+#[test]
+fn entries_before_an_acknowledged_one_are_not_sent() {
+    let reply = |previous, last| {
+        let entry = Entry { log_id: log_id(last), payload: EntryPayload::Blank };
+        acknowledged().implied_reply(&request(previous, vec![entry]))
+    };
+    assert_eq!(reply(2, 7), Some(AppendEntriesResponse::Success));
+    assert_eq!(reply(2, 9), Some(AppendEntriesResponse::PartialSuccess(Some(log_id(7)))));
+    assert_eq!(reply(7, 8), None);
+    assert_eq!(acknowledged().implied_reply(&request(2, Vec::new())), None, "a heartbeat renews the lease");
+}
+
+#[tokio::test]
+async fn a_deposed_leader_reads_no_entries_for_its_placeholder() {
+    let log =
+        Log::open_on(Arc::new(SimDisk::new()), LogConfig::default(), Arc::new(|error| panic!("{error}")));
+    let (group, config) = (GroupId(1), TransportConfig { identity: None, seed: 1, secure: Arc::new(Plain) });
+    let mut peer = Peer {
+        transport: Transport::start(TcpListener::bind("127.0.0.1:0").await.unwrap(), config).unwrap(),
+        group,
+        store: GroupStore::new(log.unwrap(), group),
+        leader_lease: Arc::new(LeaderLease::new(Nanos::from_secs(1), Stamp::ZERO)),
+        node: 2,
+    };
+    let entry = |index| Entry { log_id: log_id(index), payload: EntryPayload::Blank };
+    peer.store.blocking_append((0..6).map(entry)).await.unwrap();
+    for (vote, is_deposed) in [(Vote::new_committed(3, 1), false), (Vote::new(4, 2), true)] {
+        peer.store.save_vote(&vote).await.unwrap();
+        let sent = append_task::read_and_send(&peer, request(2, vec![entry(5)])).await;
+        assert_eq!(matches!(sent, Err(Failure::EntriesGone)), is_deposed, "{sent:?}");
+    }
 }

@@ -60,12 +60,16 @@ impl Report {
         let forgot_candidacy = self.vote.leader_id.node_id == me && self.vote > own.vote;
         // A later leader may have truncated the log, and a removed replica has none.
         let must_have = |leader| own.last.is_some() && own.vote.leader_id <= leader;
-        // A shard's leader sends its newest entry before it has synced it.
-        let unsynced = own
-            .last
-            .map(|last| LogId::new(last.leader_id, last.index + u64::from(group != GroupId::CONTROL)));
-        let forgot_proposal = self.last > unsynced
-            && self.last.is_some_and(|last| last.leader_id.node_id == me && must_have(last.leader_id));
+        // A shard's leader sends its newest entry before it has synced it, even the first of its term.
+        let is_early = |last: LogId<u64>| {
+            group != GroupId::CONTROL
+                && last.index == own.last.next_index()
+                && last.leader_id == own.vote.leader_id
+        };
+        let forgot_proposal = self.last > own.last
+            && self.last.is_some_and(|last| {
+                last.leader_id.node_id == me && must_have(last.leader_id) && !is_early(last)
+            });
         let forgot_append = self.acknowledged > own.last.next_index() && must_have(self.vote.leader_id);
         forgot_candidacy || forgot_proposal || forgot_append
     }
@@ -116,6 +120,9 @@ mod tests {
             &following(3, 2, 8)
         ));
         assert!(following(3, 1, 9).proves_loss(1, GroupId::CONTROL, &following(3, 1, 8)));
+        let elected = Report { vote: Vote::new(4, 1), ..following(3, 2, 8) };
+        assert!(!following(4, 1, 9).proves_loss(1, SHARD, &elected));
+        assert!(following(4, 1, 10).proves_loss(1, SHARD, &elected));
         let truncated = Report { vote: Vote::new(4, 3), ..following(3, 1, 8) };
         assert!(!following(3, 1, 10).proves_loss(1, SHARD, &truncated));
         assert!(!following(3, 1, 9).proves_loss(1, SHARD, &Report { last: None, ..following(3, 1, 0) }));

@@ -164,6 +164,10 @@ impl Cluster {
         }
     }
 
+    pub(super) fn sent_bytes(&self) -> u64 {
+        self.nodes.values().map(|node| node.transport.traffic().bytes).sum()
+    }
+
     pub(super) fn applied_entries(&self, id: u64, group: GroupId) -> Vec<Bytes> {
         self.runner(id)
             .with_machine(group, |recorded: &EntryListMachine| recorded.0.clone())

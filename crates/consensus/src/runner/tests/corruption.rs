@@ -3,6 +3,7 @@
 
 use super::super::*;
 use super::cluster::{Cluster, TIMEOUT, until};
+use crate::disk::sim::SimDisk;
 
 const GROUP: GroupId = GroupId(1);
 
@@ -58,4 +59,31 @@ async fn a_busy_group_is_compared_and_nothing_is_discarded_without_a_majority() 
         () = comparisons => {}
     }
     assert!(cluster.nodes.values().all(|node| !node.log.lost_writes().is_detected()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_stops_if_it_cannot_read_an_entry_that_a_follower_lacks() {
+    let mut cluster = Cluster::empty(|_| {});
+    for id in 1..=3 {
+        cluster.disks.insert(id, SimDisk::new());
+        cluster.start(id).await;
+    }
+    for node in cluster.nodes.values() {
+        node.runner.create_group(GROUP, &[1, 2, 3].map(NodeId).into()).await.unwrap();
+    }
+    cluster.propose(GROUP, "entry").await;
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
+    cluster.kill(3).await;
+    for _ in 0..10 {
+        cluster.propose(GROUP, &"x".repeat(10_000)).await;
+    }
+    cluster.await_same_state(GROUP, &[1, 2]).await;
+    for id in [1, 2] {
+        cluster.nodes[&id].log.evict(GROUP, u64::MAX);
+        assert!(cluster.disks[&id].flip_bit("0000000000000001.seg", 55_000, 0));
+    }
+
+    cluster.start(3).await;
+
+    until("it stops", || cluster.fatal_errors.lock().iter().any(|error| error.contains("damaged"))).await;
 }

@@ -7,8 +7,9 @@ use leasehold_model::Nanos;
 
 use super::super::*;
 use super::cluster::*;
+use crate::disk::sim::SimDisk;
 
-const GROUP: GroupId = GroupId(0);
+const GROUP: GroupId = GroupId(1);
 
 /// Node 1 leads.
 async fn with_long_lease(voters: u64) -> Cluster {
@@ -19,6 +20,7 @@ async fn with_long_lease(voters: u64) -> Cluster {
         config.control_timing = config.timing;
     });
     for node in 1..=voters {
+        cluster.disks.insert(node, SimDisk::new());
         cluster.start(node).await;
     }
     let all_up = |node: &Node| node.transport.peers().iter().all(|(_, up)| *up);
@@ -47,6 +49,43 @@ async fn a_successor_serves_without_waiting_for_the_lease() {
         }
         assert_eq!(cluster.applied_entries(1, GROUP).len(), ids.len());
     }
+}
+
+/// One thread, so that writes which are made together always share a sync.
+#[tokio::test]
+async fn a_successor_syncs_only_its_candidacy_and_its_first_entry() {
+    let cluster = with_long_lease(3).await;
+    cluster.propose(GROUP, "entry").await;
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
+    let syncs = || [1, 2].map(|node| cluster.disks[&node].syncs());
+    let before = syncs();
+
+    cluster.runner(1).resign(GROUP, NodeId(2), TIMEOUT).await.unwrap();
+    assert_eq!(cluster.leader(GROUP).await, 2);
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
+
+    // The old leader leaves its term, votes and appends.
+    assert_eq!(syncs(), [before[0] + 3, before[1] + 2]);
+    for node in [1, 2] {
+        assert!(cluster.nodes[&node].log.state(GROUP).vote.is_some_and(|vote| vote.committed));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_sends_no_entries_that_its_followers_have() {
+    let cluster = with_long_lease(3).await;
+    for _ in 0..200 {
+        cluster.propose(GROUP, &"x".repeat(500)).await;
+    }
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
+    let before = cluster.sent_bytes();
+
+    cluster.runner(1).resign(GROUP, NodeId(2), TIMEOUT).await.unwrap();
+    cluster.propose(GROUP, "entry").await;
+    cluster.await_same_state(GROUP, &[1, 2, 3]).await;
+
+    let sent = cluster.sent_bytes() - before;
+    assert!(sent < 20_000, "{sent} bytes");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -41,10 +41,6 @@ async fn relay(mut caller: TcpStream, mut callee: TcpStream) -> io::Result<()> {
     tokio::try_join!(slowly, tokio::io::copy(&mut replies, &mut back)).map(drop)
 }
 
-fn sent_bytes(cluster: &Cluster) -> u64 {
-    cluster.nodes.values().map(|node| node.transport.traffic().bytes).sum()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_returning_node_is_sent_what_it_missed_once() {
     let mut cluster = Cluster::three_nodes_with_groups(2, |_| {}).await;
@@ -53,12 +49,12 @@ async fn a_returning_node_is_sent_what_it_missed_once() {
     for group in groups.repeat(100) {
         cluster.propose(group, &"x".repeat(8_000)).await;
     }
-    let before = sent_bytes(&cluster);
+    let before = cluster.sent_bytes();
     cluster.start(3).await;
     throttle(&cluster, 3).await;
     until("it has caught up", || groups.iter().all(|group| cluster.applied_entries(3, *group).len() >= 100))
         .await;
-    let sent = sent_bytes(&cluster) - before;
+    let sent = cluster.sent_bytes() - before;
     assert!(sent < 2 * 1_600_000, "{sent} bytes");
 }
 
@@ -71,9 +67,9 @@ async fn an_entry_that_takes_several_leases_to_send_commits_once_in_the_same_ter
     }
     cluster.propose(GroupId::CONTROL, "small").await;
     let leader = cluster.runner(cluster.leader(GroupId::CONTROL).await);
-    let (before, term) = (sent_bytes(&cluster), leader.term_led(GroupId::CONTROL));
+    let (before, term) = (cluster.sent_bytes(), leader.term_led(GroupId::CONTROL));
     leader.propose(GroupId::CONTROL, vec![7; 1_500_000].into(), Instant::now() + TIMEOUT).await.unwrap();
     assert_eq!(leader.term_led(GroupId::CONTROL), term);
-    let sent = sent_bytes(&cluster) - before;
+    let sent = cluster.sent_bytes() - before;
     assert!(sent < 3_300_000, "{sent} bytes");
 }
