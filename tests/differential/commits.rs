@@ -69,7 +69,7 @@ fn a_few_requests_a_second_are_answered_from_memory() {
 }
 
 #[test]
-fn a_quota_is_answered_from_memory_whatever_its_burst_and_failure_mode_are() {
+fn quotas_with_another_burst_or_a_fallback_reserve_are_answered_from_memory() {
     let fields = [
         "limit: 10000/day, burst: 100",
         "limit: 1000/hour, burst: 20",

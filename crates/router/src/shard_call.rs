@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use leasehold_control::FeatureLevels;
 use leasehold_lease::FallbackSlotRequest;
-use leasehold_limit::late::GRACE;
 use leasehold_model::ShardId;
 use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply};
 
@@ -112,10 +111,9 @@ impl<H: Host> ShardCall<H> {
     ) -> Option<Uncancellable<'_, H, Result<Reply, RequestError>>> {
         let call = self.router.shard_call(self.shard, late::refusal_to_store(&self.batch, reply)?);
         let is_hit = matches!(&call.batch.commands[..], [Command::Acquire(acquire)] if late::only_counts_hits(&call.batch.limits, acquire));
-        let store = Uncancellable::new(
-            self.router.host(),
-            Box::pin(async move { call.reply(deadline + GRACE).await }),
-        );
+        let grace_end = late::grace_end(&call.batch.limits, deadline);
+        let store =
+            Uncancellable::new(self.router.host(), Box::pin(async move { call.reply(grace_end).await }));
         (!is_hit).then_some(store)
     }
 

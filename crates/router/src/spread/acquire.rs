@@ -317,9 +317,9 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     /// Sends parts that have not had their turn in the background, once the caller has its answer.
     fn send_waiting_parts(&self, marker: Operation, is_wanted: impl Fn(&Part) -> bool) {
         let (host, Some(check)) = (self.router.host(), self.check) else { return };
-        let deadline = check.calls_end.max(host.now() + GRACE);
         for part in self.parts.iter().filter(|part| is_wanted(part) && !check.has_begun(part)) {
             let call = self.part_call(part, marker, false);
+            let deadline = check.calls_end.max(late::grace_end(&part.limits, host.now()));
             host.spawn(Box::pin(async move { drop(call.reply(deadline).await) }));
         }
     }
