@@ -8,6 +8,7 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, Stamp, TenantId};
 use smallvec::SmallVec;
 
+use crate::carried::is_overcounted;
 use crate::intern::StoredLimit;
 use crate::lockout::{LockingRefusal, locked};
 use crate::replication::{is_pending, pending, units_that_must_fit};
@@ -216,7 +217,8 @@ impl Shard {
         // Older replicas cache other times.
         let expires_in =
             expiry.filter(|_| self.replication.has_feature_level_10()).map(|expiry| expiry.since(at));
-        TouchedCounter { state: Some(state), carried: carried_at(at), expires_in, ..stored }
+        let carried = self.carried_stamp((&stored_limit.limit, *carried), &spec.limit, &state, at);
+        TouchedCounter { state: Some(state), carried, expires_in, ..stored }
     }
 
     /// Whether `tenant` may add a counter in addition to the `new` ones.
@@ -316,6 +318,7 @@ impl<'a> Evaluator<'a> {
         if demand.ask.is_peek()
             || is_outdated
             || !(is_last_report || matches!(decision.retry_after, Some(RetryAfter::In(_))))
+            || is_overcounted(&self.spec(self.touched[i].limit_ref).limit, self.touched[i].carried, self.at)
         {
             return Ok(decision);
         }
@@ -400,10 +403,11 @@ impl<'a> Evaluator<'a> {
         }
         let (old, at) = (stored_limit.limit.clone(), self.at);
         let out = self.shard.ledger.outstanding(self.touched[i].key, at);
+        let (shard, old_carried) = (self.shard, self.touched[i].carried);
         let state = self.owned_state(i);
         if !old.has_same_parameters(&spec.limit) {
             spec.limit.carry_over_with_leases(&old, state, at, out);
-            self.touched[i].carried = carried_at(at);
+            self.touched[i].carried = shard.carried_stamp((&old, old_carried), &spec.limit, state, at);
         }
         self.touched[i].limit_ref = LimitRef::InBatch(limit_index);
     }
@@ -520,11 +524,6 @@ impl<'a> Evaluator<'a> {
 /// nothing, does not affect later answers. Within one version the change happens at `at`.
 fn effective_at(stored_limit: &LimitSpec, spec: &LimitSpec, at: Stamp) -> Stamp {
     if spec.version > stored_limit.version { spec.since.min(at) } else { at }
-}
-
-/// Up to the next whole second, so that counters carried over by one change of rules share a few interned limits.
-fn carried_at(at: Stamp) -> Stamp {
-    Stamp::ZERO.after(Nanos::from_secs(at.since(Stamp::ZERO).secs_ceil()))
 }
 
 /// `decision` without its grant, and with the counter's state taken from `untouched`.

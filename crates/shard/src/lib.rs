@@ -7,6 +7,7 @@
 //! A counter is *fresh* when it behaves like one that was never used. Only fresh counters are evicted.
 
 mod apply;
+mod carried;
 mod clock;
 mod clock_origin;
 mod command;

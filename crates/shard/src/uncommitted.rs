@@ -46,6 +46,7 @@ pub struct Uncommitted {
 struct Counter {
     limit: Limit,
     state: State,
+    carried: Stamp,
     /// Units in `usage`.
     queued: u64,
     /// Units in the entry in flight.
@@ -278,7 +279,9 @@ impl Uncommitted {
                 out = out.saturating_sub(ended.units);
             }
         }
-        Some(TouchedCounter::new(key, limit_index, state, true))
+        let mut touched = TouchedCounter::new(key, limit_index, state, true);
+        touched.carried = counter.carried;
+        Some(touched)
     }
 
     fn queued_id(&self, acquire: &Acquire) -> Option<RequestId> {
@@ -352,7 +355,10 @@ impl Uncommitted {
                 if spec.limit.operation().is_unconditional() { demand.ask.max } else { decision.granted };
             let (limit, queued) = (spec.limit.clone(), queued.saturating_add(units));
             let lease_ends = shard.ledger.outstanding(demand.key, at).due().first().map(|expiry| expiry.at);
-            self.counters.insert(demand.key, Counter { limit, state, queued, in_flight, lease_ends });
+            self.counters.insert(
+                demand.key,
+                Counter { limit, state, carried: touched.carried, queued, in_flight, lease_ends },
+            );
             let limit = limit_index(&mut self.usage.limits, spec);
             self.usage.charges.push(Charge { key: demand.key, limit, units, at });
         }

@@ -232,6 +232,21 @@ impl Limit {
         self.carry_over_with_leases(old, state, at, Outstanding::NONE);
     }
 
+    /// Whether [`Self::carry_over`] can keep usage that this limit would have forgotten by `at`, had it applied all along. Only a log
+    /// knows when its usage arose.
+    #[must_use]
+    pub fn may_overcount_usage_of(&self, old: &Self, at: Stamp) -> bool {
+        match (self.kind(), old.kind()) {
+            (Kind::Log(_), Kind::Log(_)) => false,
+            (Kind::Bucket(_), Kind::Bucket(_)) | (Kind::Shaper(_), Kind::Shaper(_)) => {
+                self.fill_time() < old.fill_time()
+            }
+            (Kind::Window(windows), Kind::Window(old)) => windows.bounds(at).start > old.bounds(at).start,
+            (Kind::SlidingCounter(counter), Kind::SlidingCounter(old)) => counter.period != old.period,
+            (_, _) => true,
+        }
+    }
+
     /// The time from which `state` equals an unused one, and may be evicted. Saturates at the largest timestamp.
     #[must_use]
     pub fn fresh_at(&self, state: &State) -> Stamp {

@@ -28,7 +28,7 @@ pub(super) struct Bounds {
 }
 
 impl Windows<'_> {
-    fn bounds(&self, at: Stamp) -> Bounds {
+    pub(super) fn bounds(&self, at: Stamp) -> Bounds {
         match self.window {
             Window::Epoch => {
                 let elapsed = at.0 % self.period;
