@@ -234,3 +234,79 @@ fn tokens_that_are_still_leased_start_no_lockout_under_a_new_block_for() {
         expect(answer.is_allowed() && next.is_allowed(), (rule, hot, other, answer.verdict, next.verdict))
     });
 }
+
+#[test]
+fn usage_under_a_longer_period_locks_no_legal_caller_out() {
+    sweep(80, async |mut rng| {
+        let old = rng.pick(&ALGORITHMS);
+        let new = if rng.one_in(2) { old } else { rng.pick(&ALGORITHMS) };
+        let file =
+            |limit, algorithm| rules(&[&format!("limit: {limit}, algorithm: {algorithm}, block_for: 1h")]);
+        let world = World::new(rng.pick(&[1, 3]), rng.below(u64::MAX), &file("2400/hour", old));
+        let (place, used) = (rng.index(6), rng.pick(&[7, 9, 10, 40]));
+        world.send(place, &Call::check("a", used)).await;
+        pause(5_000 + rng.below(4_000)).await;
+        if old == new && rng.one_in(2) {
+            world.set_override("a", "10/4s");
+        } else {
+            world.set_rules(&file("10/4s", new));
+        }
+
+        let mut allowed = Vec::new();
+        for _ in 0..30 {
+            allowed.push(world.send(place, &Call::check("a", 1)).await.is_allowed());
+            pause(600).await;
+        }
+        for _ in 0..22 {
+            world.send(place, &Call::check("a", 1)).await;
+        }
+        pause(20_000).await;
+        let is_locked_by_flood = !world.send(place, &Call::check("a", 1)).await.is_allowed();
+
+        expect(
+            !allowed[15..].contains(&false) && is_locked_by_flood,
+            (old, new, used, allowed, is_locked_by_flood),
+        )
+    });
+}
+
+#[test]
+fn a_caller_beyond_a_new_number_for_the_same_period_is_locked_out() {
+    sweep(20, async |mut rng| {
+        let (algorithm, new) = (rng.pick(&ALGORITHMS), rng.pick(&[5, 15]));
+        let file = |n| rules(&[&format!("limit: {n}/day, algorithm: {algorithm}, block_for: 1h")]);
+        let world = World::new(1, rng.below(u64::MAX), &file(10));
+        world.send(0, &Call::check("a", 10)).await;
+
+        world.set_rules(&file(new));
+        for _ in 0..6 {
+            world.send(0, &Call::check("a", 1)).await;
+        }
+
+        expect(Call::check("a", 0).used(&world.processes[0]).await[0].2, (algorithm, new))
+    });
+}
+
+#[test]
+fn a_reset_reaches_the_counter_and_lockout_beneath_any_override() {
+    sweep(40, async |mut rng| {
+        let option = rng.pick(&["", ", on_unavailable: deny", ", post_paid: true", ", lease: never"]);
+        let (file, meanwhile) = (
+            rules(&[&format!("limit: 200/day, block_for: 1h{option}")]),
+            rng.pick(&["unlimited", "blocked", "5/day"]),
+        );
+        let world = World::new(rng.pick(&[1, 3]), rng.below(u64::MAX), &file);
+        for _ in 0..21 {
+            world.send(0, &Call::check("a", 10)).await;
+        }
+        world.set_override("a", meanwhile);
+        pause(2_000).await;
+
+        Call::check("a", 0).reset(&world.processes[rng.index(6)]).await;
+        pause(2_000).await;
+        world.set_rules(&file);
+
+        let usage = Call::check("a", 0).used(&world.processes[0]).await[0];
+        expect(usage.0 == 0 && !usage.2, (option, meanwhile, usage))
+    });
+}

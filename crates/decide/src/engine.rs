@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use leasehold_limit::KeySecret;
 use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, Verdict};
-use leasehold_limit::rules::{Domain, Matched, Rule, RuleBook};
+use leasehold_limit::rules::{Domain, Matched, Mismatch, Rule, RuleBook};
 use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_shard::{Acquire, Batch, Command, REFUND_SALT, REPORT_SALT, Refusal, Reply, Reset};
 use tokio::time::Instant;
@@ -488,9 +488,13 @@ fn reset_keys(
         None => &require_domain(book, target.domain)?.rules[..],
     };
     // A rule that is named need not be selected by its conditions.
-    let of_customer = |rule| target.rule.and_then(|_| Rule::of_customer(rule, target.attributes));
-    let matched =
-        rules.iter().filter_map(|rule| Rule::matched(rule, target.attributes).or_else(|| of_customer(rule)));
+    let matched = rules.iter().filter_map(|rule| match Rule::explain(rule, target.attributes) {
+        Ok(matched) => Some(matched),
+        Err(mismatch) if target.rule.is_some() || matches!(mismatch, Mismatch::Unlimited) => {
+            Rule::counter_of_customer(rule, target.attributes)
+        }
+        Err(_) => None,
+    });
     let keys = |matched: Matched| {
         let key = key_in_rule_scope(region, &matched.rule, matched.key?);
         Some((key, region::reset_keys(region, &matched, key)))

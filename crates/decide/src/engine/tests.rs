@@ -183,6 +183,30 @@ async fn a_limit_in_the_request_replaces_the_rules_and_has_its_own_counter() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_limit_in_the_request_does_not_lift_the_block_of_an_override() {
+    for (rule, others) in [
+        ("limit: 10/day", ""),
+        ("limit: blocked", ""),
+        ("limit: 10/day", ", { name: p, limit: 9/day, post_paid: true }"),
+    ] {
+        let engine = engine(&format!(
+            "{{ domain: d, limits: [{{ name: r, per: [user], {rule} }}{others}], overrides: [{{ limit: r, values: [bad], set: blocked }}] }}"
+        ));
+        for (user, verdict) in [("good", Verdict::Allowed), ("bad", Verdict::OverLimit)] {
+            let attributes = [("user", user)];
+            let mut request = request_with_cost(&attributes, 1);
+            request.descriptors[0].limit_override =
+                Limit::new(Algorithm::FixedWindow(Window::Epoch), 2, Nanos::from_secs(86_400)).ok();
+            assert_eq!(
+                engine.check(&request, None).await.expect("decided").verdict,
+                verdict,
+                "{rule}{others}: {user}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn limits_in_requests_share_a_counter_by_period_and_not_by_size() {
     let engine = engine(TEN_A_DAY_PER_USER);
     let mut left = Vec::new();

@@ -58,7 +58,7 @@ impl Planner<'_> {
     /// A function from a descriptor's position and one of its rules to the sum of the request's costs on that counter.
     pub(crate) fn costs_on_counters(&self) -> impl Fn(usize, &Arc<Rule>) -> u64 {
         let descriptors = &self.request.descriptors;
-        let matches: Vec<_> = descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
+        let matches: Vec<_> = (0..descriptors.len()).map(|descriptor| self.matching(descriptor)).collect();
         move |position, rule| {
             let key_in = |matches: &[Matched]| matches.iter().find(|one| Arc::ptr_eq(&one.rule, rule))?.key;
             let key = key_in(&matches[position]);
@@ -70,7 +70,7 @@ impl Planner<'_> {
     fn plan_by(&self, copy_choice: CopyChoice) -> Result<Plan, CheckError> {
         let descriptors = &self.request.descriptors;
         let mut matches: InlineVec<_> =
-            descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
+            (0..descriptors.len()).map(|descriptor| self.matching(descriptor)).collect();
         // In an envoyproxy/ratelimit file, a limit switches off those that it lists under `replaces`.
         drop_replaced(&mut matches);
         if descriptors.len() > 1 && descriptors.iter().any(|descriptor| descriptor.limit_override.is_some()) {
@@ -126,12 +126,20 @@ impl Planner<'_> {
         Ok(plan)
     }
 
-    fn matching(&self, descriptor: &Descriptor<'_>) -> Vec<Matched> {
-        let domain = self.request.domain;
-        let mut matches = match &descriptor.limit_override {
-            None => self.book.matching(domain, &descriptor.attributes).unwrap_or_default(),
-            Some(limit) => overridden(self.book, domain, descriptor, limit),
-        };
+    fn matching(&self, index: usize) -> Vec<Matched> {
+        let (domain, descriptor) = (self.request.domain, &self.request.descriptors[index]);
+        let mut matches = self.book.matching(domain, &descriptor.attributes).unwrap_or_default();
+        if let Some(limit) = &descriptor.limit_override {
+            // A blocked customer stays blocked. A replaced rule records no usage.
+            let blocks = |matched: &&Matched| {
+                is_blocked_by_override(matched)
+                    && !matched.rule.post_paid()
+                    && self.usage(&matched.rule, index, descriptor.cost).is_none()
+            };
+            let blocks: Vec<_> = matches.iter().filter(blocks).cloned().collect();
+            matches = overridden(self.book, domain, descriptor, limit, matches);
+            matches.extend(blocks);
+        }
         if self.options.reports_or_refunds() {
             matches.retain(|matched| !matched.rule.is_concurrency());
         }
@@ -334,14 +342,25 @@ pub(super) fn overdraft_max(limit: &Limit) -> u64 {
     limit.refill_in(CENTURY).unwrap_or(u64::MAX).min(u64::MAX / 2).max(limit.cap())
 }
 
+fn is_blocked_by_override(matched: &Matched) -> bool {
+    matched.fixed(0).is_some_and(|decision| !decision.allowed)
+        && matched.rule.ratelimit().is_none()
+        && !Arc::ptr_eq(&matched.limit, &matched.rule.limit)
+}
+
 /// Turns a limit sent with a descriptor into an unnamed rule that replaces the domain's rules. Each period has separate
 /// counters. If post-paid rules match, they adopt its rate instead, so that reports and resets find the same counters.
 ///
 /// Requires a known domain. Otherwise callers could create any number of tenants, each with its own key quota.
-fn overridden(book: &RuleBook, domain: &str, descriptor: &Descriptor<'_>, limit: &Limit) -> Vec<Matched> {
-    let mut post_paid = book.matching(domain, &descriptor.attributes).unwrap_or_default();
-    let replaces_exact = post_paid.iter().any(|matched| matched.rule.is_exact());
-    post_paid.retain(|matched| matched.rule.post_paid());
+fn overridden(
+    book: &RuleBook,
+    domain: &str,
+    descriptor: &Descriptor<'_>,
+    limit: &Limit,
+    matches: Vec<Matched>,
+) -> Vec<Matched> {
+    let replaces_exact = matches.iter().any(|matched| matched.rule.is_exact());
+    let mut post_paid: Vec<_> = matches.into_iter().filter(|matched| matched.rule.post_paid()).collect();
     if !post_paid.is_empty() {
         // If several post-paid rules match, the sent limit is meant for those with the same period.
         let has_period = |matched: &Matched| matched.limit.period() == limit.period();

@@ -11,10 +11,10 @@ use leasehold_model::Key;
 
 use super::conditions::Exemption;
 use super::limit_fields::is_unlimited;
-use super::normalize::{NormalizedAttributes, values_named};
+use super::normalize::{NormalizedAttributes, V6_PREFIX_DEFAULT, values_named};
 use super::overrides::{OverrideTable, Restriction};
 use super::pattern::Comparison;
-use super::{Absent, Condition, Dimension, Escrow, Matched, Override, PER_MAX, Predicate, Rule};
+use super::{Absent, Condition, Dimension, Escrow, Matched, Override, PER_MAX, Pattern, Predicate, Rule};
 use crate::check::Attribute;
 use crate::{Limit, RuleKeys};
 
@@ -59,6 +59,13 @@ impl Rule {
     /// The counter that this rule keeps for the customer with these attributes. Conditions on other attributes are ignored.
     #[must_use]
     pub fn of_customer(rule: &Arc<Self>, attributes: &[Attribute<'_>]) -> Option<Matched> {
+        Self::counter_of_customer(rule, attributes)
+            .filter(|matched| rule.ratelimit().is_some() || !matched.is_unlimited())
+    }
+
+    /// As [`Self::of_customer`], but also while the customer is unlimited: the counter may hold earlier usage.
+    #[must_use]
+    pub fn counter_of_customer(rule: &Arc<Self>, attributes: &[Attribute<'_>]) -> Option<Matched> {
         if rule.ratelimit().is_some() {
             return Self::matched(rule, attributes);
         }
@@ -81,7 +88,7 @@ impl Rule {
             .collect();
         normalizers.with_normalized(&attributes, |values| {
             rule.per.iter().find_map(|dimension| view.value(rule, values, &dimension.attribute))?;
-            view.test(rule, values).ok()
+            view.counter(rule, values).ok()
         })
     }
 
@@ -106,6 +113,20 @@ impl Rule {
         plain.chain(self.predicates().iter().map(|one| (one.attribute(), one.matcher.comparison())))
     }
 
+    /// Whether a condition on `ip` names a part of an IPv6 /64 network, although the file does not normalize that attribute.
+    /// Callers that send the network of a client never meet it.
+    #[must_use]
+    pub fn names_part_of_ipv6_client(&self) -> bool {
+        let exemptions = self.exemptions().flatten().map(|one| (one.attribute(), one.matcher.comparison()));
+        let is_narrow = |(attribute, comparison): (&str, Comparison<'_>)| {
+            attribute == "ip"
+                && matches!(comparison, Comparison::Pattern(Pattern::Cidr(networks))
+                    if networks.iter().any(|network| network.prefix_len() > V6_PREFIX_DEFAULT))
+        };
+        self.options.normalizers.configured_steps("ip").is_none()
+            && self.conditions().chain(exemptions).any(is_narrow)
+    }
+
     /// The override that gave a match its `limit`, if it is a restriction.
     #[must_use]
     pub fn restriction(&self, limit: &Arc<Limit>) -> Option<&Restriction> {
@@ -114,6 +135,10 @@ impl Rule {
 }
 
 impl Matched {
+    fn is_unlimited(&self) -> bool {
+        is_unlimited(&self.limit) && self.key.is_some()
+    }
+
     /// Whether the rate, burst and queue come from the rule. They do under an override that sets only `billing_day` or
     /// `block_for`, but not under one that repeats the rule's numbers.
     #[must_use]
@@ -170,6 +195,12 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
         rule: &Arc<Rule>,
         values: NormalizedAttributes<'_>,
     ) -> Result<Matched, Miss<'r>> {
+        let matched = self.counter(rule, values)?;
+        if matched.is_unlimited() { Err(Miss::Other(Mismatch::Unlimited)) } else { Ok(matched) }
+    }
+
+    /// The same, even if its limit is `unlimited`.
+    fn counter(&self, rule: &Arc<Rule>, values: NormalizedAttributes<'_>) -> Result<Matched, Miss<'r>> {
         self.check_conditions(values)?;
         let SharedFields { per, limit, escrow, overrides, written, .. } = self.common;
         let mut parts = [const { None }; PER_MAX];
@@ -191,9 +222,6 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
             None => written.get(&key).map(|found| (&found.limit, &found.escrow)),
         });
         let (limit, escrow) = overridden.unwrap_or((limit, escrow));
-        if is_unlimited(limit) && !refused {
-            return Err(Miss::Other(Mismatch::Unlimited));
-        }
         Ok(Matched { rule: rule.clone(), limit: limit.clone(), escrow: escrow.clone(), key })
     }
 

@@ -21,7 +21,7 @@ use crate::check::Attribute;
 const STEPS: [&str; 7] = ["path", "raw", "lowercase", "trim", "strip_query", "strip_trailing_slash", "ip"];
 
 /// The IPv6 network that one subscriber usually has.
-const V6_PREFIX_DEFAULT: u8 = 64;
+pub(super) const V6_PREFIX_DEFAULT: u8 = 64;
 
 /// What is done to the values of one attribute.
 #[derive(Clone, Copy, Debug, Default)]

@@ -18,6 +18,7 @@ use super::fields::{Fields, collect_all_or_none, expect_list, expect_text};
 use super::limit_fields::read_unlimited_or_blocked;
 use super::normalize::Normalizers;
 use super::rule::ParsedRule;
+use super::warnings::malformed_network;
 use super::yaml::Node;
 use super::{OVERRIDES_MAX, Override};
 use crate::{Limit, RuleKeys};
@@ -114,8 +115,9 @@ pub(super) fn read(
             && let Ok(limit) = target.parsed.limit_fields.limit_with(&stored.limit, stored.burst)
         {
             let counted = normalizers.counted_as(&target.parsed.when.predicates, &target.parsed.per, &values);
-            let earlier =
-                collected.exact.by_key.get(&target.keys.key(counted.iter().map(|value| Some(&**value))));
+            let counted: Vec<_> = counted.iter().map(|value| Some(&**value)).collect();
+            let exact = collected.exact.by_key.get(&target.keys.key(counted.iter().copied()));
+            let earlier = exact.map(Arc::as_ref).or_else(|| target.networks.find(&target.keys, &counted));
             // An override from the API keeps the `billing_day` and `block_for` of one in the file.
             let limit = earlier.into_iter().fold(limit, |limit, shared| limit.with_timing_of(&shared.limit));
             let next = earlier.map_or(&target.parsed.limit, |shared| &shared.limit);
@@ -228,15 +230,12 @@ fn read_values(fields: &Fields<'_>, report: &mut Report<'_>) -> Option<Vec<Box<[
     collect_all_or_none(items.iter().enumerate().map(|(index, item)| {
         let path = format!("{path}[{index}]");
         let value = expect_text(item, &path, "the attribute's value", report)?;
-        if value.contains('*') {
-            let message =
-                format!("{} probably never matches: a star is literal in an override", quoted(value));
-            report.warn(
-                item.at,
-                &path,
-                message,
-                "write a network, or a rule with the pattern under when".to_owned(),
-            );
+        let star =
+            ("a star is literal in an override", "write a network, or a rule with the pattern under when");
+        if let Some((reason, fix)) = value.contains('*').then_some(star).or_else(|| malformed_network(value))
+        {
+            let message = format!("{} probably never matches: {reason}", quoted(value));
+            report.warn(item.at, &path, message, fix.to_owned());
         }
         Some(value.as_bytes().into())
     }))

@@ -38,7 +38,8 @@ pub(super) struct Readings {
     /// The paths that a server may route it to.
     pub(super) destinations: Vec<Vec<u8>>,
     /// Each destination in two spellings: with its escapes decoded, and with only spaces, control and non-ASCII bytes
-    /// escaped again. Spellings without the query come first, starting with the decoded normal form.
+    /// escaped again. Spellings without the query come first, starting with the decoded normal form without
+    /// `;parameters`, from which parts are captured.
     pub(super) spellings: Vec<Vec<u8>>,
 }
 
@@ -56,7 +57,7 @@ pub(super) fn readings(target: &[u8]) -> Option<Readings> {
     let plain = decode(path, is_unreserved);
     let slashed = decode(&plain, |byte| byte == b'/');
     let (servlet, whatwg) = (without_parameters(&plain), resolve_as_whatwg(&plain));
-    let mut destinations = [plain, slashed, servlet, whatwg].map(|path| remove_dot_segments(&path)).to_vec();
+    let mut destinations = [servlet, plain, slashed, whatwg].map(|path| remove_dot_segments(&path)).to_vec();
     destinations.dedup();
     let decoded = destinations.iter().map(|path| decode_segments(path));
     let mut spellings: Vec<_> = decoded.flat_map(|path| [path.clone(), encode(&path)]).collect();

@@ -2,6 +2,8 @@
 //!
 //! These are warnings because a caller may really send such a value. `{ exact: .. }` says so and is never warned of.
 
+use std::net::Ipv6Addr;
+
 use super::error::quoted;
 use super::normalize::NormalizeSteps;
 use super::path;
@@ -48,6 +50,23 @@ pub(super) fn suspect_literal(
         .then(|| of_path(attribute, given))
         .flatten()
         .map(|(reason, better)| (reason, write(&better)))
+}
+
+/// Why the value of an override that looks like addresses is compared as text, and the fix.
+pub(super) fn malformed_network(given: &str) -> Option<(&'static str, &'static str)> {
+    let parts: Vec<_> = given.split([',', ' ', ';', '-']).filter(|part| !part.is_empty()).collect();
+    if parts.len() > 1 && parts.iter().all(|part| parse_network(part).is_some()) {
+        return Some((
+            "it is neither one address nor one network",
+            "give each its own value, or write a network such as 192.0.2.0/24",
+        ));
+    }
+    let (address, length) = given.split_once('/').filter(|_| parse_network(given.trim()).is_none())?;
+    let is_dotted =
+        address.split('.').count() > 2 && address.split('.').all(|part| part.parse::<u16>().is_ok());
+    let is_ipv6 = address.parse::<Ipv6Addr>().is_ok();
+    ((is_dotted || is_ipv6) && length.chars().all(|c| c.is_ascii_digit() || c == '.'))
+        .then_some(("it is not a valid network", "write one such as 192.0.2.0/24 or 2001:db8::/48"))
 }
 
 fn of_path(attribute: &str, given: &str) -> Option<(&'static str, String)> {

@@ -12,6 +12,7 @@ use crate::rules::error::{did_you_mean, quoted};
 use crate::rules::limit_fields::is_blocked;
 use crate::rules::normalize::Normalizers;
 use crate::rules::pattern::value_as_network;
+use crate::rules::warnings::malformed_network;
 use crate::rules::{Dimension, Domain, FILE_BYTES_MAX, Rule};
 
 const MARKER: &str = "\n#leasehold:overrides:1\n";
@@ -63,6 +64,11 @@ impl StoredOverride {
                 "rule",
                 "it has no per, so all callers share one counter; change the rule itself".into(),
             ));
+        }
+        for (name, value) in &self.attributes {
+            if let Some((reason, fix)) = malformed_network(value) {
+                return Err(("attributes", format!("{name} is {}: {reason}; {fix}", quoted(value))));
+            }
         }
         self.values(&rule.per, &rule.options.normalizers).map(drop).ok_or_else(|| {
             let names: Vec<_> = rule.per.iter().map(|dimension| &*dimension.attribute).collect();
@@ -238,6 +244,24 @@ mod tests {
     }
 
     #[test]
+    fn it_keeps_the_billing_day_and_lockout_of_a_network_in_the_file() {
+        let rules = "{ domain: api, limits: [{ name: r, per: [user], limit: 5/month, algorithm: fixed_window, block_for: 1h }],
+            overrides: [{ limit: r, values: [10.0.0.0/8], set: { billing_day: 20, block_for: 3s } }] }";
+        for (set, billing_day, block_for) in
+            [("10.0.0.1", Some(20), 3), ("10.0.0.0/24", Some(20), 3), ("11.0.0.1", None, 3_600)]
+        {
+            let stored =
+                StoredOverrides(vec![StoredOverride { limit: "9/month".into(), ..nine_per_second(set) }]);
+            let domain = domain(&stored.append_to(rules).unwrap());
+            let limit = Rule::matched(&domain.rules[0], &[Attribute { name: "user", value: set.as_bytes() }])
+                .unwrap()
+                .limit;
+            let secs = limit.block_for().unwrap().secs_ceil();
+            assert_eq!((limit.n(), limit.billing_day(), secs), (9, billing_day, block_for), "{set}");
+        }
+    }
+
+    #[test]
     fn two_spellings_of_a_value_are_one_override() {
         for (first, second, are_one) in [
             ("A", "a", true),
@@ -287,6 +311,39 @@ mod tests {
         let domain = domain(&text.unwrap());
         assert!(domain.rules[0].overrides.is_empty());
         assert_eq!(nine_per_second("a").check(&domain).unwrap_err().0, "attributes");
+    }
+
+    #[test]
+    fn a_malformed_network_is_refused_here_and_warned_of_in_a_file() {
+        let malformed = [
+            "12.0.0.0/33",
+            "12.0.0/24",
+            "12.0.0.256/24",
+            "12.0.0.0/",
+            "12.0.0.0/255.255.255.0",
+            "2001:db8::/129",
+            "12.0.0.1,12.0.0.2",
+            "12.0.0.1-12.0.0.9",
+            "12.0.0.0/8 13.0.0.0/8",
+        ];
+        let sound = [
+            "12.0.0.0/8",
+            "::1",
+            "12.0.0.1:80",
+            "12.0.0.1-42",
+            "1.2.3",
+            "2027/01",
+            "a/b",
+            "12.0.0.1/login",
+            "ab-cd",
+        ];
+        for value in malformed.into_iter().chain(sound) {
+            let refused =
+                nine_per_second(value).check(&domain(RULES)).is_err_and(|error| error.0 == "attributes");
+            let warnings = domain(&RULES.replace("10.0.0.0/8", &format!("'{value}'"))).warnings().len();
+            let is_malformed = malformed.contains(&value);
+            assert_eq!((refused, warnings), (is_malformed, is_malformed.into()), "{value}");
+        }
     }
 
     #[test]

@@ -78,6 +78,10 @@ impl ExactOverrides {
 }
 
 impl ByNetwork {
+    pub(super) fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>]) -> Option<&OverrideLimit> {
+        self.0.iter().find_map(|(positions, networks)| networks.find(keys, values, positions))
+    }
+
     /// Adds an override of normalized `values`, if any of them is an address.
     pub(super) fn insert(
         &mut self,
@@ -158,11 +162,7 @@ impl OverrideTable {
         if let Some(override_limit) = self.exact.by_key.get(&key) {
             return Some(override_limit);
         }
-        self.networks
-            .as_ref()?
-            .0
-            .iter()
-            .find_map(|(positions, networks)| networks.find(keys, values, positions))
+        self.networks.as_ref()?.find(keys, values)
     }
 }
 

@@ -136,6 +136,18 @@ fn the_steps_for_a_name_apply_to_the_part_that_a_condition_captures() {
 }
 
 #[test]
+fn a_path_parameter_gives_a_captured_part_no_new_counter() {
+    for fields in [POSTS, "when: { path: { regex: '^/users/(?<id>[^/]+)' } }, per: [id]"] {
+        let book = with("", fields);
+        let of = |path| keys(&book, &[("path", path)]);
+        for path in ["/users/ann;v=1/posts", "/users;a/ann;/posts;b?c=d;e", "/users/%61nn;v=2/posts"] {
+            assert_eq!(of(path), of("/users/ann/posts"), "{path}, {fields}");
+        }
+        assert_ne!(of("/users/ann%3Bv/posts"), of("/users/ann/posts"));
+    }
+}
+
+#[test]
 fn an_override_applies_to_a_captured_part_however_that_is_normalized() {
     for (steps, value, sent) in [
         ("{ path: lowercase }", "Mallory", ["Mallory", "mallory"]),
