@@ -22,6 +22,15 @@ overrides:
   - { limit: slots, values: [banned], set: blocked }
 ";
 
+/// What an admin command writes to standard error, as an `Err` if it fails.
+fn admin_stderr(node: &TestNode, args: &[&str]) -> Result<String, String> {
+    let admin = format!("http://{}", node.admin);
+    let output =
+        Command::new(binary::leasehold()).args(args).args(["--admin", &admin]).output().expect("it runs");
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    if output.status.success() { Ok(printed) } else { Err(printed) }
+}
+
 fn command(node: &TestNode, args: &[&str]) -> Command {
     let mut command = Command::new(binary::leasehold());
     command.args(args).args(["--output", "json", "--server", &format!("http://{}", node.clients)]);
@@ -84,20 +93,56 @@ async fn explain_applies_a_callers_limit_as_the_server_does() {
 #[tokio::test]
 async fn apply_warns_of_stored_overrides_that_the_new_rules_switch_off() {
     let node = TestNode::start(RULES);
-    let run = |args: &[&str]| {
-        let output = Command::new(binary::leasehold())
-            .args(args)
-            .args(["--admin", &format!("http://{}", node.admin)])
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stderr).unwrap()
-    };
+    let run = |args: &[&str]| admin_stderr(&node, args).unwrap();
     run(&["overrides", "set", "api", "tokens", "user=a", "--limit", "blocked"]);
     let file = tempfile::NamedTempFile::new().unwrap();
     for (per, is_off) in [("[user]", false), ("[account]", true)] {
         std::fs::write(&file, RULES.replace("[user]", per)).unwrap();
         let printed = run(&["rules", "apply", file.path().to_str().unwrap()]);
         assert_eq!(printed.contains("1 stored override without effect"), is_off, "{printed}");
+    }
+}
+
+#[tokio::test]
+async fn apply_warns_if_a_rule_gets_other_keys() {
+    let rules = |per| format!("{{ domain: api, limits: [{{ name: pair, per: {per}, limit: 5/day }}] }}");
+    let (node, file) = (TestNode::start(&rules("[src, dst]")), tempfile::NamedTempFile::new().unwrap());
+    for (per, warns) in [("[dst, src]", true), ("[to, src]", false), ("[to]", true), ("[to, src]", true)] {
+        std::fs::write(&file, rules(per)).unwrap();
+        let printed = admin_stderr(&node, &["rules", "apply", file.path().to_str().unwrap()]).unwrap();
+        assert_eq!(printed.contains("api/pair: per has other attributes"), warns, "{per}: {printed}");
+    }
+}
+
+#[tokio::test]
+async fn an_override_names_one_customer_and_warns_if_it_frees_their_usage() {
+    let node = TestNode::start(RULES);
+    let set = |args: &str| {
+        admin_stderr(&node, &Vec::from_iter(format!("overrides set api tokens {args}").split(' ')))
+    };
+    assert!(set("user=a user=b --limit blocked").unwrap_err().contains("user is given twice"));
+    assert!(set("user=12.0.0.0/33 --limit blocked").unwrap_err().contains("not a valid network"));
+    for (limit, warns) in
+        [("1/s --ttl 1h", true), ("1/s", false), ("5/hour --ttl 1h", false), ("blocked --ttl 1h", false)]
+    {
+        let printed = set(&format!("user=a --limit {limit}")).unwrap();
+        assert_eq!(printed.contains("usage of 100/hour expires"), warns, "{limit}: {printed}");
+    }
+}
+
+#[tokio::test]
+async fn a_command_that_finds_nothing_for_an_ipv6_address_names_its_network() {
+    let node = TestNode::start("{ domain: api, limits: [{ name: login, per: [ip], limit: 5/day }] }");
+    for (name, ip, suggests) in [
+        ("usage", "ip=2001:db8:7::1", true),
+        ("reset", "ip=2001:db8:7::1", true),
+        ("reset", "ip=10.0.0.1", false),
+    ] {
+        let output = command(&node, &[name, "api", ip]).output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success() && printed.contains("try ip=2001:db8:7::/64") == suggests,
+            "{output:?}"
+        );
     }
 }

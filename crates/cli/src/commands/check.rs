@@ -2,6 +2,7 @@
 
 use clap::builder::NonEmptyStringValueParser;
 use leasehold_limit::Limit;
+use leasehold_limit::address::network_of;
 use leasehold_limit::check::{Source, Verdict};
 use leasehold_limit::rules::rate::describe;
 use leasehold_wire::duration::{self, Duration};
@@ -166,7 +167,20 @@ pub(super) fn reset(args: &ResetArgs, format: Format) -> Result<Outcome, Failure
             more => format!("{more} counters were reset"),
         }),
     }
+    if answer.reset == 0 {
+        suggest_ipv6_network(&args.descriptor.attributes);
+    }
     Ok(Outcome::Done)
+}
+
+/// For a command that found no usage: the counter of an IPv6 client may be that of its network.
+pub(super) fn suggest_ipv6_network(attributes: &[(String, String)]) {
+    let addresses =
+        attributes.iter().filter(|(name, _)| name == "ip").filter_map(|(_, value)| value.parse().ok());
+    for network in addresses.map(|address| network_of(address, 64)).filter(|network| network.addr().is_ipv6())
+    {
+        output::note(format!("/v1/authorize and middleware count IPv6 clients by network; try ip={network}"));
+    }
 }
 
 pub(super) fn into_message<T>(

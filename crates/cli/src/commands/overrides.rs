@@ -1,14 +1,18 @@
 //! `leasehold overrides`: limits for single customers that outlast changes of the rules.
 
-use leasehold_limit::rules::rate;
+use std::collections::BTreeMap;
+
+use anyhow::anyhow;
+use leasehold_limit::rules::{is_unlimited, rate};
 use leasehold_wire::proto::leasehold::v1 as pb;
 use pb::overrides_client::OverridesClient;
 use serde_json::json;
 
 use super::check::{into_message, parse_attribute};
+use super::rules::domain_of;
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, text};
-use crate::remote::{AdminServer, block_on};
+use crate::remote::{AdminServer, Remote, block_on};
 
 /// Subcommands of `leasehold overrides`.
 #[derive(Debug, clap::Subcommand)]
@@ -70,16 +74,18 @@ pub(super) fn run(command: Command, format: Format) -> Result<Outcome, Failure> 
                 let request = pb::SetOverrideRequest {
                     domain,
                     rule,
-                    attributes: attributes.into_iter().collect(),
+                    attributes: by_name(attributes)?,
                     limit,
                     burst,
                     ttl_ms,
                 };
+                if let Some(warning) = usage_warning(&remote, &request).await {
+                    output::note(format!("warning: {warning}"));
+                }
                 ("set", client.set_override(remote.request(request)).await)
             }
             Command::Remove(Target { domain, rule, attributes, .. }) => {
-                let request =
-                    pb::RemoveOverrideRequest { domain, rule, attributes: attributes.into_iter().collect() };
+                let request = pb::RemoveOverrideRequest { domain, rule, attributes: by_name(attributes)? };
                 ("removed", client.remove_override(remote.request(request)).await)
             }
             Command::List { domain, .. } => {
@@ -97,6 +103,34 @@ pub(super) fn run(command: Command, format: Format) -> Result<Outcome, Failure> 
             }
         }
         Ok(Outcome::Done)
+    })
+}
+
+fn by_name<M: FromIterator<(String, String)>>(attributes: Vec<(String, String)>) -> Result<M, Failure> {
+    let mut values = BTreeMap::new();
+    for (name, value) in attributes {
+        if values.insert(name.clone(), value).is_some() {
+            return Err(Failure::usage(anyhow!("the attribute {name} is given twice"))
+                .with_next_step("run the command once for each customer"));
+        }
+    }
+    Ok(values.into_iter().collect())
+}
+
+/// Warns if a temporary override would free what the customer has used of the rule's longer period.
+async fn usage_warning(remote: &Remote, request: &pb::SetOverrideRequest) -> Option<String> {
+    request.ttl_ms?;
+    let domain = domain_of(remote, &request.domain).await.ok()??;
+    let rule = domain.rules.iter().find(|rule| *rule.name == request.rule)?;
+    let limit = rule.limit_with(&request.limit, request.burst).ok()?;
+    let is_counted = |limit| !is_unlimited(limit) && limit.cap() > 0;
+    (is_counted(&limit) && is_counted(&rule.limit) && limit.period() < rule.limit.period()).then(|| {
+        format!(
+            "the customer's usage of {} expires under {}, and does not return afterwards; \
+             to throttle a customer, remove this override and set it on a second rule with limit: unlimited",
+            rule.describe(&rule.limit),
+            rule.describe(&limit)
+        )
     })
 }
 

@@ -6,7 +6,7 @@ use leasehold_wire::proto::leasehold::v1 as pb;
 use pb::quotas_client::QuotasClient;
 use serde_json::json;
 
-use super::check::{into_message, parse_attribute, parse_limit};
+use super::check::{into_message, parse_attribute, parse_limit, suggest_ipv6_network};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, count, number, text};
 use crate::remote::{Server, block_on};
@@ -45,6 +45,9 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
             QuotasClient::new(remote.channel.clone()).get_usage(remote.request(request)).await,
         )
     })?;
+    if usage.iter().all(|one| one.used == 0) {
+        suggest_ipv6_network(&args.attributes);
+    }
     if format == Format::Json {
         let rules = usage.iter().map(|one| {
             json!({

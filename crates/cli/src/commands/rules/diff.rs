@@ -87,7 +87,7 @@ fn find(args: &Args) -> Result<Diff, Failure> {
 }
 
 /// A domain as the server has it. `None`: it has none of that name.
-async fn domain_of(remote: &Remote, name: &str) -> Result<Option<Domain>, Failure> {
+pub(in crate::commands) async fn domain_of(remote: &Remote, name: &str) -> Result<Option<Domain>, Failure> {
     let request = remote.request(pb::GetRulesRequest { domain: name.to_owned() });
     let text = match AdminClient::new(remote.channel.clone()).get_rules(request).await {
         Ok(rules) => rules.into_inner().text,
@@ -169,6 +169,10 @@ fn domain_text(domain: &DomainDiff) -> String {
                     // `shard_with` stores a rule's counters on another rule's shards.
                     if field.name == "shard_with" {
                         text.push_str("      it starts with new counters\n");
+                    } else if field.name == "per" {
+                        text.push_str(
+                            "      adding, removing or reordering attributes gives it other counters\n",
+                        );
                     } else if field.name == "scope" {
                         text.push_str("      in a cluster with regions, it has other counters\n");
                     }

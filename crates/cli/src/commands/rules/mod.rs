@@ -14,6 +14,7 @@ use clap::Subcommand;
 use crate::failure::{Failure, Outcome};
 use crate::output::Format;
 
+pub(super) use diff::domain_of;
 pub(super) use lint::show_mistakes;
 
 /// What can be done with rules.

@@ -13,7 +13,7 @@ const UNKNOWN: Nanos = Nanos(u64::MAX);
 /// The notes on a domain, each starting with the names of its rules.
 pub(super) fn notes(domain: &Domain) -> impl Iterator<Item = String> {
     let on_rule = |rule: &Rule| {
-        let notes = [no_reserve(rule), no_overshoot(rule), slots(rule)];
+        let notes = [no_reserve(rule), no_overshoot(rule), slots(rule), narrow_network(rule)];
         notes.map(|note| Some(format!("{}: {}", rule.name, note?)))
     };
     domain.rules.iter().flat_map(move |rule| on_rule(rule)).flatten().chain(separate_shards(domain))
@@ -53,6 +53,14 @@ fn slots(rule: &Rule) -> Option<String> {
         if rule.on_unavailable == OnUnavailable::Allow { "; it does not limit during an outage" } else { "" };
     rule.is_concurrency()
         .then(|| format!("only middleware and reservations take slots, not a proxy or a plain check{outage}"))
+}
+
+fn narrow_network(rule: &Rule) -> Option<String> {
+    rule.names_part_of_ipv6_client().then(|| {
+        "/v1/authorize and middleware send an IPv6 client's /64, which no narrower cidr matches; \
+         write the /64, or set their IPv6 prefix to 128 and add normalize: { ip: ip }"
+            .to_owned()
+    })
 }
 
 /// Suggests `shard_with` for rules that count the same client on the same requests.
@@ -102,6 +110,21 @@ mod tests {
 
     use super::*;
     use crate::commands::rules::lint::DUMMY_KEY_SECRET;
+
+    #[test]
+    fn a_network_narrower_than_an_ipv6_client_is_noted() {
+        for (top, condition, is_noted) in [
+            ("", "when: { ip: { cidr: '2001:db8::5/128' } }", true),
+            ("", "unless: { ip: { cidr: [10.0.0.1/32, '2001:db8::/120'] } }", true),
+            ("", "when: { ip: { not: { cidr: '2001:db8::/65' } } }", true),
+            ("", "when: { ip: { cidr: [10.0.0.1/32, '2001:db8::/64'] } }", false),
+            ("normalize: { ip: ip }", "when: { ip: { cidr: '2001:db8::5/128' } }", false),
+        ] {
+            let text = format!("domain: api\n{top}\nlimits: [{{ name: a, limit: 5/s, {condition} }}]");
+            let count = notes(&parse("rules", &text, &DUMMY_KEY_SECRET).unwrap()).count();
+            assert_eq!(count, usize::from(is_noted), "{text}");
+        }
+    }
 
     #[test]
     fn shard_with_is_suggested_only_for_rules_of_one_client_that_match_together() {

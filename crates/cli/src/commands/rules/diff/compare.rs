@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leasehold_limit::rules::{Domain, Rule};
+use leasehold_limit::rules::{Dimension, Domain, Rule};
 use similar::TextDiff;
 
 use crate::commands::rules::fields::{Values, rule_fields};
@@ -89,13 +89,27 @@ pub(super) fn usage_warnings(old: &Domain, new: &Domain) -> Vec<String> {
         |old, new| old.shard_with() != new.shard_with(),
         "shard_with has changed, so the usage so far no longer counts; change it back to restore that usage",
     );
+    let regrouped = warning(
+        has_other_keys,
+        "per has other attributes or another order, so the usage so far no longer counts for the same keys; \
+         change it back to restore that usage",
+    );
     let shortened = warning(
         |old, new| {
             old.is_concurrency() && new.is_concurrency() && new.reservation_ttl() < old.reservation_ttl()
         },
         "reservation_ttl is shorter for open slots too, so those that are not renewed that often no longer count",
     );
-    resharded.into_iter().chain(shortened).collect()
+    [resharded, regrouped, shortened].into_iter().flatten().collect()
+}
+
+/// A key consists of the values of `per` in their order, so only renaming attributes in place keeps it.
+fn has_other_keys(old: &Rule, new: &Rule) -> bool {
+    let position = |name| old.per.iter().position(|dimension| dimension.attribute == name);
+    let has_moved = |(index, dimension): (usize, &Dimension)| {
+        position(dimension.attribute.clone()).is_some_and(|before| before != index)
+    };
+    old.per.len() != new.per.len() || new.per.iter().enumerate().any(has_moved)
 }
 
 fn settings(text: &str) -> impl Iterator<Item = &str> {
