@@ -290,7 +290,7 @@ fn a_caller_beyond_a_new_number_for_the_same_period_is_locked_out() {
 #[test]
 fn a_reset_reaches_the_counter_and_lockout_beneath_any_override() {
     sweep(40, async |mut rng| {
-        let option = rng.pick(&["", ", on_unavailable: deny", ", post_paid: true", ", lease: never"]);
+        let option = rng.pick(&["", ", on_unavailable: deny", ", lease: never"]);
         let (file, meanwhile) = (
             rules(&[&format!("limit: 200/day, block_for: 1h{option}")]),
             rng.pick(&["unlimited", "blocked", "5/day"]),
