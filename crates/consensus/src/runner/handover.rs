@@ -53,13 +53,8 @@ impl Runner {
     /// As for [`Self::transfer`].
     pub async fn resign(&self, group: GroupId, to: NodeId, within: Duration) -> Result<(), TransferError> {
         let is_early = self.0.has_early_appends.load(Relaxed);
-        self.hand_over(
-            group,
-            to,
-            within,
-            if is_early { Release::EarlyResignation } else { Release::Resignation },
-        )
-        .await
+        let release = if is_early { Release::EarlyResignation } else { Release::Resignation };
+        self.hand_over(group, to, within, release).await
     }
 
     /// Whether this node has just begun to hand the group over or to take it over, and nobody serves it yet.

@@ -192,6 +192,7 @@ impl Replica {
         within: Duration,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         let (vote, sent) = (request.vote, clock::now());
+        self.peer.confirm_own_log(vote).map_err(rpc_error)?;
         let last = request.entries.last().map(|entry| entry.log_id);
         if let Some(early) = self.progress.lock().early.take_if(|early| early.can_answer(&request)) {
             self.append_task = Some(early);
@@ -244,6 +245,12 @@ impl Replica {
 }
 
 impl Peer {
+    /// Call it after reading entries. Replication outlives its term and reads by position, so it may find the next
+    /// leader's entries there. A follower that has not heard of that leader would append them to a different log.
+    fn confirm_own_log(&self, vote: Vote<u64>) -> Result<(), Failure> {
+        self.store.is_led_by(vote.leader_id).then_some(()).ok_or(Failure::EntriesGone)
+    }
+
     async fn call(&self, kind: Kind, payload: Bytes, within: Duration) -> Result<Bytes, CallError> {
         self.transport.call(NodeId(self.node), kind, self.group, payload, within).await
     }

@@ -110,10 +110,8 @@ pub(super) async fn read_and_send(peer: &Peer, mut request: AppendEntriesRequest
     let (vote, last) = (request.vote, last_id(&request));
     if is_placeholder(&request) {
         let read = peer.store.read_for_follower(request.prev_log_id.next_index()..last.next_index()).await;
-        // This task outlives its term, after which those positions may hold the next leader's entries.
-        let is_own_log = peer.store.is_led_by(vote.leader_id);
-        request.entries =
-            read.ok().filter(|entries| is_own_log && !entries.is_empty()).ok_or(Failure::EntriesGone)?;
+        peer.confirm_own_log(vote)?;
+        request.entries = read.ok().filter(|entries| !entries.is_empty()).ok_or(Failure::EntriesGone)?;
     }
     let payload = loop {
         let payload = raft::encode(&messages::append_request(&request));

@@ -56,7 +56,7 @@ fn entries_before_an_acknowledged_one_are_not_sent() {
 }
 
 #[tokio::test]
-async fn a_deposed_leader_reads_no_entries_for_its_placeholder() {
+async fn a_deposed_leader_sends_no_entries() {
     let log =
         Log::open_on(Arc::new(SimDisk::new()), LogConfig::default(), Arc::new(|error| panic!("{error}")));
     let (group, config) = (GroupId(1), TransportConfig { identity: None, seed: 1, secure: Arc::new(Plain) });
@@ -72,6 +72,15 @@ async fn a_deposed_leader_reads_no_entries_for_its_placeholder() {
     for (vote, is_deposed) in [(Vote::new_committed(3, 1), false), (Vote::new(4, 2), true)] {
         peer.store.save_vote(&vote).await.unwrap();
         let sent = append_task::read_and_send(&peer, request(2, vec![entry(5)])).await;
-        assert_eq!(matches!(sent, Err(Failure::EntriesGone)), is_deposed, "{sent:?}");
+        assert_eq!(matches!(sent, Err(Failure::EntriesGone)), is_deposed, "a placeholder: {sent:?}");
+
+        let mut replica = Replica {
+            peer: peer.clone(),
+            followers: Arc::default(),
+            progress: Arc::default(),
+            append_task: None,
+        };
+        let error = replica.replicate(request(2, vec![entry(3)]), Duration::from_secs(1)).await.unwrap_err();
+        assert_eq!(error.to_string().contains(&Failure::EntriesGone.to_string()), is_deposed, "{error}");
     }
 }
