@@ -6,6 +6,7 @@ mod streaming;
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use http::Method;
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::{Http, TestEdge, TestNode, own_port};
@@ -106,6 +107,21 @@ async fn the_override_of_another_customer_does_not_delay_a_shorter_period() {
     for process in &processes {
         wait_for_remaining(process, "b", 2_000).await;
         assert_eq!(post(process, "/v1/usage", &request("a", 0)).await["usage"][0]["remaining"], 900);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_overrides_at_all_nodes_are_all_stored() {
+    let cluster = TestCluster::start(Plan::of_three(RULES)).await;
+    let users: Vec<_> = (0..90).map(|user| user.to_string()).collect();
+
+    join_all(
+        users.iter().enumerate().map(|(nth, user)| set_override(cluster.admin_http(nth % 3), user, None)),
+    )
+    .await;
+
+    for user in &users {
+        wait_for_remaining(&cluster.http(0), user, 2_000).await;
     }
 }
 

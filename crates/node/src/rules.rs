@@ -9,6 +9,7 @@ mod cluster;
 mod control_watcher;
 mod files;
 mod follower; // Applies the rule files that a majority of the nodes have.
+mod override_queue;
 mod overrides;
 mod rule_store;
 mod source;

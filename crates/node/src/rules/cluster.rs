@@ -12,6 +12,7 @@ use leasehold_limit::rules::{RuleBook, RuleError, StoredOverrides, join_document
 use leasehold_model::RulesVersion;
 use tokio::sync::watch;
 
+use super::override_queue::OverrideQueue;
 use super::source::{RuleFile, Source};
 use super::{ActiveRules, LoadError, RuleCache, RuleFileSync, RulesInForce, parse_domains};
 use crate::metrics::Metrics;
@@ -29,6 +30,7 @@ pub(crate) struct ClusterRules {
     pub(crate) rule_file_sync: OnceLock<Arc<RuleFileSync>>,
     /// Keeps this node's changes from conflicting with each other.
     pub(super) rewrite_lock: tokio::sync::Mutex<()>,
+    pub(super) override_queue: OverrideQueue,
 }
 
 /// The rules in this node's files, which a cluster is bootstrapped with or synced to: each domain and its text, sorted by
@@ -54,6 +56,7 @@ impl ClusterRules {
             cache: None,
             rule_file_sync: OnceLock::new(),
             rewrite_lock: tokio::sync::Mutex::default(),
+            override_queue: OverrideQueue::default(),
         }
     }
 

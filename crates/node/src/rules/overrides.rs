@@ -35,12 +35,14 @@ impl RuleStore {
         }
         let mut new = StoredOverride::new(rule, attributes, limit);
         (new.burst, new.expires_at_ms) = (burst, ttl_ms.map(|ttl_ms| now_ms().saturating_add(ttl_ms)));
-        let set = move |domain: &Domain, stored: &mut StoredOverrides| {
-            new.check(domain).map_err(invalid)?;
-            stored.set(domain, new.clone());
-            Ok(())
-        };
-        self.edit_overrides(&domain, actor, Arc::new(set)).await
+        let store = |overrides| self.edit_overrides(&domain, actor, addition(overrides));
+        match (self, self.in_force().require_domain(&domain)) {
+            (Self::Cluster { rules, .. }, Ok(known)) => {
+                rules.override_queue.store(&known, actor, new, store).await
+            }
+            // This node may not have heard of the domain yet.
+            (Self::Cluster { .. }, Err(_)) | (Self::Files(_), _) => store(vec![new]).await,
+        }
     }
 
     pub(crate) async fn remove_override(
@@ -137,6 +139,16 @@ impl RuleStore {
 }
 
 type Edit = dyn Fn(&Domain, &mut StoredOverrides) -> Result<(), AdminError> + Send + Sync;
+
+fn addition(overrides: Vec<StoredOverride>) -> Arc<Edit> {
+    Arc::new(move |domain, stored| {
+        for new in &overrides {
+            new.check(domain).map_err(invalid)?;
+            stored.set(domain, new.clone());
+        }
+        Ok(())
+    })
+}
 
 /// An edit is made again if the reply to it is lost. This one must not go on to remove the override beneath.
 fn removal(target: StoredOverride) -> Arc<Edit> {

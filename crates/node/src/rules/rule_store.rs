@@ -21,7 +21,7 @@ pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a change is retried after conflicts with concurrent ones.
-const REWRITE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const REWRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where a node's rules are stored.
 #[derive(Clone, Debug)]
@@ -174,7 +174,11 @@ pub(super) async fn rewrite_domain_text(
             result => return edited.and(result),
         }
     }
-    Err(AdminError::Unavailable("too many changes of rules or overrides at once; retry".into()))
+    Err(too_many_changes())
+}
+
+pub(super) fn too_many_changes() -> AdminError {
+    AdminError::Unavailable("too many changes of rules or overrides at once; retry".into())
 }
 
 async fn change_cluster(
