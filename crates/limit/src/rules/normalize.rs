@@ -84,6 +84,12 @@ impl Normalizers {
         self.0.as_deref()?.iter().find(|one| *one.attribute == *name).map(|one| one.steps)
     }
 
+    /// Whether an attribute holds addresses, by its steps or its name.
+    pub(super) fn is_address(&self, name: &str) -> bool {
+        self.steps(name).ip.is_some()
+            || ["ip", "addr", "address"].into_iter().any(|word| path::ends_with_word(name, word))
+    }
+
     pub(super) fn steps(&self, name: &str) -> NormalizeSteps {
         self.configured_steps(name).unwrap_or_else(|| NormalizeSteps::default_for(name))
     }

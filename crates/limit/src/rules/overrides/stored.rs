@@ -65,7 +65,9 @@ impl StoredOverride {
                 "it has no per, so all callers share one counter; change the rule itself".into(),
             ));
         }
-        for (name, value) in &self.attributes {
+        // In another attribute, `10.0.0.1/443` may be what callers send.
+        let addresses = self.attributes.iter().filter(|(name, _)| rule.options.normalizers.is_address(name));
+        for (name, value) in addresses {
             if let Some((reason, fix)) = malformed_network(value) {
                 return Err(("attributes", format!("{name} is {}: {reason}; {fix}", quoted(value))));
             }
@@ -338,11 +340,14 @@ mod tests {
             "ab-cd",
         ];
         for value in malformed.into_iter().chain(sound) {
-            let refused =
-                nine_per_second(value).check(&domain(RULES)).is_err_and(|error| error.0 == "attributes");
+            assert_eq!(nine_per_second(value).check(&domain(RULES)), Ok(()), "{value}");
+            let refused = ["ip", "client_ip", "remote_address"].map(|name| {
+                let new = StoredOverride::new("r".into(), [(name.into(), value.into())].into(), "9/s".into());
+                new.check(&domain(&RULES.replace("[user]", &format!("[{name}]")))).is_err()
+            });
             let warnings = domain(&RULES.replace("10.0.0.0/8", &format!("'{value}'"))).warnings().len();
             let is_malformed = malformed.contains(&value);
-            assert_eq!((refused, warnings), (is_malformed, is_malformed.into()), "{value}");
+            assert_eq!((refused, warnings), ([is_malformed; 3], is_malformed.into()), "{value}");
         }
     }
 
