@@ -205,14 +205,15 @@ impl GroupLog {
         while let Some(run) = self.runs.pop_back_if(|run| run.high >= from) {
             live.remove(&run);
             if run.low < from {
-                let mut kept = Run { high: from - 1, ..run };
-                if let (None, Some(last)) = (kept.location, last) {
-                    (kept.term, kept.node) = (last.term, last.node);
-                }
+                let kept = Run { high: from - 1, ..run };
                 live.add(&kept);
                 self.runs.push_back(kept);
                 break;
             }
+        }
+        // During replay, a run without a location has the term of an entry that may now be gone.
+        if let Some((run, last)) = self.runs.back_mut().filter(|run| run.location.is_none()).zip(last) {
+            (run.term, run.node) = (last.term, last.node);
         }
         self.cache.truncate(from);
     }
@@ -268,5 +269,25 @@ impl GroupLog {
     pub(super) fn runs_of(&self, low: u64, high: u64) -> impl Iterator<Item = &Run> {
         let from = self.runs.partition_point(|run| run.high < low);
         self.runs.range(from..).take_while(move |run| run.low <= high)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replayed_truncation_gives_entries_of_a_deleted_segment_their_term() {
+        let id = |term, index| EntryId { term, node: 1, index };
+        let location = Some(Location { segment: 7, offset: 0, len: 1 });
+        for moved_from in [5, 7] {
+            let (mut log, mut live) = (GroupLog::default(), LiveMap::default());
+            log.set_bounds(None, Some(id(2, 9)));
+            log.relocate(Run { term: 2, node: 1, low: moved_from, high: 9, location }, &mut live);
+
+            log.truncate(5, Some(id(1, 4)), &mut live);
+
+            assert_eq!(log.last(), Some(id(1, 4)), "moved from {moved_from}");
+        }
     }
 }

@@ -16,6 +16,7 @@ use openraft::{
     AnyError, EntryPayload, ErrorSubject, ErrorVerb, LeaderId, LogId, OptionalSend, RaftLogReader,
     StorageError, StorageIOError,
 };
+use tokio::sync::watch;
 
 use super::arrivals::ArrivalTimes;
 use super::{Change, Entry, GroupId, Log, ReadError, Vote, WriteError, codec};
@@ -49,6 +50,18 @@ pub struct GroupStore {
     won_vote: Option<Vote>,
     /// openraft then gets no more placeholders, so that it meets the error itself and stops.
     has_failed_read: Arc<AtomicBool>,
+    stored_snapshot: Option<watch::Receiver<StoredSnapshot>>,
+}
+
+/// How far the log may be purged.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StoredSnapshot {
+    #[default]
+    None,
+    /// The index of the last entry in the newest durable snapshot.
+    UpTo(u64),
+    /// The state machine has stopped for this reason, and stores no further snapshot.
+    Failed(Arc<str>),
 }
 
 impl GroupStore {
@@ -63,6 +76,7 @@ impl GroupStore {
             observer: None,
             won_vote: None,
             has_failed_read: Arc::default(),
+            stored_snapshot: None,
         }
     }
 
@@ -74,6 +88,11 @@ impl GroupStore {
     /// Attaches the group's replication, which sees each append first and [reads uncached entries](Self::read_for_follower) itself.
     pub(crate) fn attach_replication(&mut self, observer: Arc<dyn AppendObserver>) {
         self.observer = Some(observer);
+    }
+
+    /// Makes each purge wait for its snapshot. openraft purges as soon as it has queued the installation of a received one.
+    pub(crate) fn purge_only_behind(&mut self, stored_snapshot: watch::Receiver<StoredSnapshot>) {
+        self.stored_snapshot = Some(stored_snapshot);
     }
 
     pub(crate) fn last_log_id(&self) -> Option<LogId<u64>> {
@@ -249,6 +268,15 @@ impl RaftLogStorage<RaftTypes> for GroupStore {
     }
 
     async fn purge(&mut self, log_id: LogId<u64>) -> Result<(), Failure> {
+        if let Some(snapshot) = &mut self.stored_snapshot {
+            let stored = snapshot.wait_for(|stored| *stored >= StoredSnapshot::UpTo(log_id.index)).await;
+            let failure = |reason: &str| StorageIOError::write_snapshot(None, AnyError::error(reason));
+            if let StoredSnapshot::Failed(reason) =
+                &*stored.map_err(|_| failure("the replica has stopped"))?
+            {
+                return Err(failure(reason).into());
+            }
+        }
         self.write_or(Change::Purge(codec::entry_id(log_id)), ErrorSubject::Log(log_id)).await
     }
 }

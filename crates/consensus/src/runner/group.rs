@@ -140,6 +140,7 @@ impl Group {
             followers: Arc::clone(&followers),
         };
         store.attach_replication(early);
+        store.purge_only_behind(machine.stored_snapshot());
         let raft_config = Arc::new(raft_config(config, id));
         let raft = Raft::new(me, raft_config, network, store, machine.clone()).await;
         let raft = raft.map_err(|error| CreateError::Io(io::Error::other(error)))?;

@@ -44,7 +44,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 use crate::election::Timing;
-use crate::log::{Change, Log};
+use crate::log::{self, Change, Log};
 use crate::machine::{Answer, Machine};
 use crate::transport::Transport;
 use crate::types::{GroupId, Proposal};
@@ -212,7 +212,13 @@ impl Runner {
             snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             stop: CancellationToken::new(),
         });
-        inner.finish_removals().await?;
+        match inner.finish_removals().await {
+            // The next group that is added or removed finishes them.
+            Err(error) if log::is_full(&error) => {
+                tracing::warn!(%error, "a removed group is still in the log")
+            }
+            finished => finished?,
+        }
         // Registered first, so that peers learn what the log holds while snapshots load.
         serve::register_recovery(&transport, &inner);
         for group in inner.stored_groups()? {
@@ -425,6 +431,8 @@ impl Inner {
 
     /// The caller holds `add_remove_lock`.
     async fn create(self: &Arc<Self>, group: GroupId, if_empty: IfEmpty<'_>) -> Result<(), CreateError> {
+        // An unfinished removal of this group would later clear the new replica's log.
+        self.finish_removals().await?;
         fs::create_dir_all(self.config.group_dir(group))?;
         sync_dir(&self.config.dir)?;
         self.start(group, if_empty).await
@@ -489,7 +497,13 @@ impl Inner {
             let group =
                 name.to_str().and_then(|name| name.strip_suffix(REMOVED)?.strip_suffix('.')?.parse().ok());
             if let Some(group) = group.map(GroupId) {
-                self.log.write(group, Change::Clear).await.map_err(io::Error::other)?;
+                self.log.write(group, Change::Clear).await.map_err(|error| {
+                    let is_full = error == log::WriteError::Full;
+                    io::Error::new(
+                        if is_full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other },
+                        error,
+                    )
+                })?;
                 fs::remove_dir_all(entry.path())?;
             }
         }

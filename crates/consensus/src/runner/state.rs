@@ -26,6 +26,7 @@ use super::compaction::CompactionSizes;
 use super::snapshots::{SnapshotDir, SnapshotFile, snapshot_from_path, snapshot_path};
 use crate::blocking::blocking;
 use crate::clock;
+use crate::log::openraft_store::StoredSnapshot;
 use crate::log::{arrivals::ArrivalTimes, codec, is_full};
 use crate::machine::{Arrival, Machine, MachineError, View};
 use crate::types::{Applied, RaftTypes};
@@ -55,6 +56,7 @@ pub(super) struct StateMachine {
     snapshots: SnapshotDir,
     /// The term of the last entry that was applied: a leader serves when this is its own.
     applied_term: Arc<watch::Sender<u64>>,
+    stored_snapshot: Arc<watch::Sender<StoredSnapshot>>,
     /// When this replica received each unapplied entry.
     arrival_times: ArrivalTimes,
     /// The sizes of the log and the last snapshot, which trigger compaction.
@@ -115,6 +117,7 @@ impl StateMachine {
             })),
             snapshots,
             applied_term: Arc::default(),
+            stored_snapshot: Arc::default(),
             arrival_times,
             sizes: Arc::default(),
             snapshot_permits,
@@ -122,6 +125,7 @@ impl StateMachine {
         };
         opened.snapshots.remove_drafts()?;
         if let Some(stored) = opened.snapshots.newest()? {
+            opened.note_stored(&stored.meta);
             opened.load(stored)?;
         }
         Ok(opened)
@@ -164,6 +168,21 @@ impl StateMachine {
         self.applied_term.subscribe()
     }
 
+    pub(super) fn stored_snapshot(&self) -> watch::Receiver<StoredSnapshot> {
+        self.stored_snapshot.subscribe()
+    }
+
+    fn note_stored(&self, meta: &Meta) {
+        let new = meta.last_log_id.map_or(StoredSnapshot::None, |last| StoredSnapshot::UpTo(last.index));
+        self.stored_snapshot.send_modify(|stored| *stored = new.max(stored.clone()));
+    }
+
+    /// Also ends the wait of a purge, because the machine installs no snapshot after a failure.
+    fn failure(&self, error: StorageIOError<u64>) -> StorageFailure {
+        self.stored_snapshot.send_replace(StoredSnapshot::Failed(error.to_string().into()));
+        error.into()
+    }
+
     fn apply_one(&self, entry: Entry<RaftTypes>) -> Result<Applied, MachineError> {
         let age = self.arrival_times.take(codec::entry_id(entry.log_id), clock::now());
         let arrival = Arrival { age: age.unwrap_or(Nanos::ZERO) };
@@ -194,6 +213,7 @@ impl StateMachine {
         });
         let (path, len) = self.snapshots.write(&meta, encode)?;
         self.sizes.set_snapshot_bytes(len);
+        self.note_stored(&meta);
         Ok(snapshot_from_path(meta, path))
     }
 
@@ -201,6 +221,7 @@ impl StateMachine {
     fn install(&self, received: PathBuf) -> io::Result<()> {
         let stored = SnapshotFile::open(received.clone())?;
         self.snapshots.publish(&received, &stored.meta)?;
+        self.note_stored(&stored.meta);
         self.load(stored)
     }
 
@@ -248,7 +269,9 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
         for entry in entries {
             let id = entry.log_id;
             let answer = self.apply_one(entry);
-            answers.push(answer.map_err(|error| StorageIOError::apply(id, AnyError::new(&error)))?);
+            answers.push(
+                answer.map_err(|error| self.failure(StorageIOError::apply(id, AnyError::new(&error))))?,
+            );
             last = Some(id);
             if answers.len().is_multiple_of(APPLIED_AT_ONCE) {
                 tokio::task::yield_now().await;
@@ -277,14 +300,15 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
         let installed =
             blocking(move || machine.install(snapshot_path(*snapshot))).await.unwrap_or_else(panicked);
         installed.map_err(|error| {
-            StorageIOError::read_snapshot(Some(meta.signature()), AnyError::new(&error)).into()
+            self.failure(StorageIOError::read_snapshot(Some(meta.signature()), AnyError::new(&error)))
         })
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<RaftTypes>>, StorageFailure> {
         let snapshots = self.snapshots.clone();
         let read = blocking(move || snapshots.newest()).await.unwrap_or_else(panicked);
-        let stored = read.map_err(|error| StorageIOError::read_snapshot(None, AnyError::new(&error)))?;
+        let stored =
+            read.map_err(|error| self.failure(StorageIOError::read_snapshot(None, AnyError::new(&error))))?;
         Ok(stored.map(SnapshotFile::into_raft_snapshot))
     }
 }

@@ -6,6 +6,7 @@ use leasehold_wire::peer::Role;
 
 use super::super::*;
 use super::cluster::{Cluster, TIMEOUT, until};
+use crate::disk::sim::SimDisk;
 
 const GROUP: GroupId = GroupId(0);
 
@@ -80,6 +81,27 @@ async fn a_replica_that_was_removed_can_come_back_empty() {
     assert!(cluster.applied_entries(4, GROUP).is_empty());
     leader.add_learner(GROUP, NodeId(4), TIMEOUT).await.unwrap();
     until("it has all again", || cluster.applied_entries(4, GROUP) == ["early", "meanwhile"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_that_a_full_disk_interrupts_never_clears_a_later_replica() {
+    let (mut cluster, disk) = (Cluster::empty(|_| {}), SimDisk::new());
+    cluster.disks.insert(1, disk.clone());
+    cluster.start(1).await;
+    cluster.runner(1).create_group(GROUP, &nodes(&[1])).await.unwrap();
+    cluster.propose(GROUP, "removed").await;
+    cluster.kill(1).await;
+    disk.set_capacity(Some(0));
+    cluster.start(1).await;
+    cluster.runner(1).remove_group(GROUP).await.unwrap_err();
+    cluster.kill(1).await;
+    cluster.start(1).await;
+    disk.set_capacity(None);
+
+    cluster.runner(1).join_group(GROUP).await.unwrap();
+
+    assert_eq!(cluster.nodes[&1].log.state(GROUP).last, None);
+    assert_eq!(std::fs::read_dir(cluster.groups_dir(1)).unwrap().count(), 1, "the removal is finished");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -77,6 +77,27 @@ async fn a_snapshot_of_many_pieces_arrives_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_is_not_purged_for_a_snapshot_that_could_not_be_stored() {
+    let mut cluster = Cluster::three_nodes_with_groups(1, eager).await;
+    for number in 0..30 {
+        cluster.propose(GROUP, &format!("{number}")).await;
+    }
+    let leader = cluster.runner(cluster.leader(GROUP).await).0.group(GROUP).unwrap();
+    until("there is a snapshot", || leader.raft.metrics().borrow().snapshot.is_some()).await;
+    let mut snapshot = leader.raft.get_snapshot().await.unwrap().unwrap();
+    *snapshot.snapshot = std::io::Cursor::new(b"a file that is gone".to_vec());
+    cluster.start(4).await;
+    cluster.runner(4).join_group(GROUP).await.unwrap();
+
+    let replica = cluster.runner(4).0.group(GROUP).unwrap();
+    replica.raft.install_full_snapshot(leader.vote(), snapshot).await.unwrap_err();
+
+    cluster.kill(4).await;
+    cluster.start(4).await;
+    assert_eq!(cluster.nodes[&4].log.state(GROUP).purged, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_come_back_from_their_snapshots() {
     let mut cluster = with_purged_log(50, 10).await;
     let before = cluster.applied_entries(cluster.leader(GROUP).await, GROUP);
