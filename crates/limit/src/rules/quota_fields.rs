@@ -79,9 +79,9 @@ impl LimitFields {
     pub(super) fn limit_with(&self, limit: &str, burst: Option<u64>) -> Result<Limit, String> {
         let at = Position::START;
         let given = [("limit", Some(limit.to_owned())), ("burst", burst.map(|burst| burst.to_string()))];
-        let entries = given.into_iter().filter_map(|(key, text)| {
-            Some(Entry { key: key.into(), at, node: Node::new(at, Value::Scalar(text?)) })
-        });
+        let entries = given
+            .into_iter()
+            .filter_map(|(key, text)| Some(Entry::new(key.into(), at, Node::new(at, Value::Scalar(text?)))));
         let (node, mut report) = (Node::new(at, Value::Map(entries.collect())), Report::new(""));
         let set = Fields::read(&node, "", &["limit", "burst"], &mut report);
         let limit = set.and_then(|set| self.with_override(&set, &mut report)?.limit(&set, &mut report));

@@ -59,6 +59,14 @@ pub(super) struct Entry {
     pub(super) key: String,
     pub(super) at: Position,
     pub(super) node: Node,
+    /// A later `<<` of its map has this key too. YAML keeps this entry, but some parsers take the merged one.
+    pub(super) precedes_merged_key: bool,
+}
+
+impl Entry {
+    pub(super) const fn new(key: String, at: Position, node: Node) -> Self {
+        Self { key, at, node, precedes_merged_key: false }
+    }
 }
 
 impl Value {
@@ -83,7 +91,7 @@ impl Node {
         if let Value::Scalar(text) = &self.value { Some(text) } else { None }
     }
 
-    fn entries(&self) -> Option<&[Entry]> {
+    pub(super) fn entries(&self) -> Option<&[Entry]> {
         if let Value::Map(entries) = &self.value { Some(entries) } else { None }
     }
 
@@ -278,8 +286,10 @@ impl Builder<'_, '_> {
         let merged = entries.remove(position);
         self.report.needs_level_4(merged.at, "", "a YAML merge key");
         for entry in one_or_many(&merged.node).iter().filter_map(Node::entries).flatten() {
-            if entries.len() <= MAP_LEN_MAX && entries.iter().all(|own| own.key != entry.key) {
-                entries.push(entry.clone());
+            match entries.iter().position(|own| own.key == entry.key) {
+                Some(own) => entries[own].precedes_merged_key |= own < position,
+                None if entries.len() <= MAP_LEN_MAX => entries.push(entry.clone()),
+                None => {}
             }
         }
     }
@@ -336,7 +346,7 @@ impl Builder<'_, '_> {
                             format!("key {} is given twice, first in line {}", quoted(&key), first.at.line);
                         self.report.add(at, "", message, "keep one of them");
                     }
-                    None => entries.push(Entry { key, at, node }),
+                    None => entries.push(Entry::new(key, at, node)),
                 },
             },
         }

@@ -144,6 +144,11 @@ fn domain_name<'n>(node: &'n Node, report: &mut Report<'_>) -> Option<&'n str> {
 }
 
 fn fields<'n>(node: &'n Node, path: &str, known: &[&str], report: &mut Report<'_>) -> Option<Fields<'n>> {
+    for entry in node.entries().unwrap_or_default().iter().filter(|entry| entry.precedes_merged_key) {
+        let message =
+            format!("this {} applies, but envoyproxy/ratelimit takes the one of the << after it", entry.key);
+        report.warn(entry.at, path, message, "move it below the <<, or remove it".to_owned());
+    }
     Fields::read_with(node, path, known, report, |entry, report| {
         let proper_places =
             [(DESCRIPTOR, "beside key"), (RATE_LIMIT, "into rate_limit"), (&ROOT[..1], "to the top level")];
@@ -287,10 +292,18 @@ fn read_limit(policy: &Fields<'_>, report: &mut Report<'_>) -> Option<Limit> {
     let (at, path) = (policy.position("requests_per_unit"), policy.path("requests_per_unit"));
     let n = given(policy, "requests_per_unit")
         .map_or(Some(0), |node| expect_whole_number(node, &path, report))?;
+    if n > 7 && given(policy, "requests_per_unit").and_then(Node::text).is_some_and(is_octal) {
+        let message = format!("it is {n} here, but envoyproxy/ratelimit reads a leading 0 as octal");
+        report.warn(at, &path, message, "remove the 0".to_owned());
+    }
     if n > u64::from(u32::MAX) {
         report.add(at, &path, format!("{n} is too large"), format!("the largest number is {}", u32::MAX));
     }
     Some(window(n, Nanos::from_secs(seconds?)))
+}
+
+fn is_octal(number: &str) -> bool {
+    number.starts_with('0') && number.chars().all(|digit| digit.is_digit(8))
 }
 
 fn metadata_map(entries: &[Entry]) -> Vec<(String, Metadata)> {

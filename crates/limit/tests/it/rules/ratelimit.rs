@@ -86,6 +86,23 @@ fn a_misplaced_field_loads_with_a_warning() {
 }
 
 #[test]
+fn yaml_that_envoyproxy_ratelimit_reads_as_another_limit_loads_with_a_warning() {
+    for (limit, n, fix) in [
+        ("{ unit: day, requests_per_unit: 010 }", 10, Some("remove the 0")),
+        ("{ unit: day, requests_per_unit: 07 }", 7, None),
+        ("{ requests_per_unit: 7, <<: *first }", 7, Some("move it below the <<, or remove it")),
+        ("{ <<: *first, requests_per_unit: 7 }", 7, None),
+        ("{ name: second, <<: [*first, *first] }", 3, None),
+    ] {
+        let first = "{ key: a, rate_limit: &first { unit: day, requests_per_unit: 3 } }";
+        let book = book(&format!("domain: api\ndescriptors: [{first}, {{ key: b, rate_limit: {limit} }}]"));
+        let domain = &book.domains["api"];
+        let warning = domain.warnings().first().map(|warning| &*warning.fix);
+        assert_eq!((domain.rules[1].limit.n(), warning), (n, fix), "{limit}");
+    }
+}
+
+#[test]
 fn documents_of_one_domain_merge_into_a_text_that_reads_by_itself() {
     let more =
         "---\ndomain: api\ndescriptors: [{ key: ip, rate_limit: { unit: day, requests_per_unit: 1 } }]";
