@@ -1,5 +1,6 @@
 //! Requests that charge nothing: peeks, and those of blocked callers.
 
+use leasehold_decide::CallerLimit;
 use leasehold_router::Count;
 use tokio::time::Instant;
 
@@ -54,6 +55,30 @@ fn a_request_that_charges_nothing_claims_nothing() {
             (shared, caller, took, describe(&first), start.elapsed(), describe(&second)),
         )
     });
+}
+
+#[test]
+fn a_read_under_other_numbers_sees_the_check_before_it() {
+    for algorithm in ALGORITHMS {
+        simulate(async {
+            let world = World::new(
+                1,
+                1,
+                &rules(&[&format!("limit: 100/min, algorithm: {algorithm}, caller_limit: true")]),
+            );
+            for nth in 0..200 {
+                let (user, process) = (nth.to_string(), nth % world.processes.len());
+                let limits = vec![CallerLimit::new("r0", "120/min", None)];
+                assert!(world.send(process, &Call { limits, ..Call::check(&user, 3) }).await.is_allowed());
+
+                let read = Call::check(&user, 0);
+                let peeked = world.send(process, &read).await.binding().map(|rule| rule.remaining());
+                let used = read.used(&world.processes[process]).await[0].0;
+
+                assert_eq!((peeked, used), (Some(97), 3), "{algorithm}, call {nth}");
+            }
+        });
+    }
 }
 
 #[test]

@@ -448,6 +448,29 @@ fn a_lockout_stays_if_another_reservation_took_the_tokens_that_are_returned() {
 }
 
 #[test]
+fn a_lockout_that_began_in_debt_ends_only_if_that_is_returned_too() {
+    for algorithm in ALGORITHMS {
+        for (higher, stays_locked) in [(8, false), (9, true), (50, true)] {
+            simulate(async {
+                let world = &World::new(
+                    1,
+                    1,
+                    &rules(&[&format!("limit: 10/day, algorithm: {algorithm}, block_for: 1h")]),
+                );
+                let (first, second) = (reserve(world, 5).await.unwrap(), reserve(world, 5).await.unwrap());
+                settle(world, &first, higher).await;
+                assert_eq!(reserve(world, 1).await, None);
+
+                settle(world, &second, 1).await;
+
+                let is_locked = Call::check("a", 0).used(&world.processes[0]).await[0].2;
+                assert_eq!(is_locked, stays_locked, "{algorithm}, {higher}");
+            });
+        }
+    }
+}
+
+#[test]
 fn a_reservation_that_no_longer_counted_ends_no_lockout() {
     for algorithm in ALGORITHMS {
         for (limit, is_reset) in [("5/2s", false), ("5/day", true)] {

@@ -93,6 +93,31 @@ fn a_report_that_waits_for_its_round_refuses_the_next_request() {
 }
 
 #[test]
+fn a_report_that_waits_for_its_round_does_not_refuse_the_retry_of_an_admitted_request() {
+    sweep(30, async |mut rng| {
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[QUOTA]));
+        let (place, at_ms) = (rng.index(3), 300 + rng.below(25));
+        let check = Call { id: Some(1), ..Call::check("a", 1) };
+        assert!(world.send(place, &check).await.is_allowed());
+        world.cluster.commit_ms.store(12, Relaxed);
+
+        let (_, _, retry) = tokio::join!(
+            stream(&world, std::slice::from_ref(&place), 800, |call| call),
+            async {
+                pause(at_ms).await;
+                world.send(place, &report("a", 1_000_000)).await
+            },
+            async {
+                pause(at_ms + 11).await;
+                world.send(place, &check.hurried()).await
+            }
+        );
+
+        expect(retry.is_allowed() && !retry.degraded, (place, at_ms, retry.verdict))
+    });
+}
+
+#[test]
 fn each_report_of_a_stream_counts_once_under_every_rule_through_a_crash() {
     sweep(16, async |mut rng| {
         let others = [

@@ -3,7 +3,7 @@
 //! Invariant: evaluation changes nothing, and storing its result needs no further decision. A counter that is fresh
 //! under its stored limit counts as absent, so the sweep's progress affects no answer.
 
-use leasehold_limit::{Decision, Limit, Operation, RetryAfter, State, TokenRequest};
+use leasehold_limit::{Algorithm, Decision, Limit, Operation, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, Stamp, TenantId};
 use smallvec::SmallVec;
@@ -179,9 +179,7 @@ impl Shard {
         let Some(counter) = self.table.get(key) else { return fresh(false) };
         let StoredLimit { spec: stored_limit, carried } = self.limits.get(counter.limit);
         let current = self.after_lease_expiry(key, &stored_limit.limit, counter.state, at);
-        let out = self.ledger.outstanding(key, at);
-        let expiry = (out.units() == 0).then(|| stored_limit.limit.fresh_at(current.get()));
-        if expiry.is_some_and(|expiry| expiry <= at) {
+        if self.ledger.outstanding(key, at).units() == 0 && stored_limit.limit.fresh_at(current.get()) <= at {
             return fresh(true);
         }
         let stored = TouchedCounter {
@@ -195,10 +193,22 @@ impl Shard {
             };
             return TouchedCounter { state, limit_ref: LimitRef::Stored(counter.limit), ..stored };
         }
-        let mut state = current.into_owned();
+        self.carry_over(stored, (stored_limit, current.into_owned()), spec, at)
+    }
+
+    /// `counter` under `spec`, given its state under `stored_limit`.
+    pub(crate) fn carry_over(
+        &self,
+        counter: TouchedCounter,
+        (stored_limit, mut state): (&LimitSpec, State),
+        spec: &LimitSpec,
+        at: Stamp,
+    ) -> TouchedCounter {
         if stored_limit.limit.has_same_parameters(&spec.limit) {
-            return TouchedCounter { state: Some(state), ..stored };
+            return TouchedCounter { state: Some(state), ..counter };
         }
+        let out = self.ledger.outstanding(counter.key, at);
+        let expiry = (out.units() == 0).then(|| stored_limit.limit.fresh_at(&state));
         // Another rate under the same rules version comes from the caller. Refused requests store nothing, so it must
         // apply from a fixed time.
         let is_callers_rate = spec.version == stored_limit.version
@@ -209,7 +219,7 @@ impl Shard {
             Stamp::ZERO
         } else if is_callers_rate && spec.limit.period() < stored_limit.limit.period() {
             // A window does not know when it last changed. Its last conversion keeps alternating periods from resetting it.
-            spec.since.max(*carried).min(at)
+            spec.since.max(counter.carried).min(at)
         } else {
             effective_at(stored_limit, spec, at)
         };
@@ -217,8 +227,8 @@ impl Shard {
         // Older replicas cache other times.
         let expires_in =
             expiry.filter(|_| self.replication.has_feature_level_10()).map(|expiry| expiry.since(at));
-        let carried = self.carried_stamp((&stored_limit.limit, *carried), &spec.limit, &state, at);
-        TouchedCounter { state: Some(state), carried, expires_in, ..stored }
+        let carried = self.carried_stamp((&stored_limit.limit, counter.carried), &spec.limit, &state, at);
+        TouchedCounter { state: Some(state), carried, expires_in, ..counter }
     }
 
     /// Whether `tenant` may add a counter in addition to the `new` ones.
@@ -278,6 +288,18 @@ impl<'a> Evaluator<'a> {
             let is_open = self.shard.reserved_at(demand.key, spec, self.at).is_some();
             return Ok(Decision { granted: is_open.into(), ..Decision::NOT_EVALUATED });
         }
+        // A usage query keeps a newer limit, also one that is not stored yet.
+        if operation == Operation::Inspect
+            && let Some(newer) = self.uncommitted.and_then(|layer| layer.newer_limit(demand.key, spec))
+        {
+            let spec = LimitSpec { limit: newer.limit.clone().with_operation(operation), ..*newer };
+            let demand = Demand { limit: 0, ..*demand };
+            return Ok(self
+                .shard
+                .evaluate(&[spec], &[demand], self.at, self.uncommitted)?
+                .acquired
+                .decisions[0]);
+        }
         let i = match self.touched.iter().position(|touched| touched.key == demand.key) {
             Some(i) => {
                 self.revisit(i, limit_index, spec);
@@ -324,7 +346,7 @@ impl<'a> Evaluator<'a> {
         }
         let needed =
             if matches!(operation, Operation::Overdraw | Operation::Report) { 1 } else { demand.ask.min };
-        let shortfall = needed.saturating_sub(decision.remaining).max(1);
+        let shortfall = needed.saturating_sub(decision.remaining).max(1).saturating_add(self.debt(i, demand));
         // Leases from before the rule had `block_for` may come back unused.
         if self.shard.replication.has_feature_level_10()
             && shortfall <= self.shard.ledger.outstanding(demand.key, self.at).units()
@@ -338,6 +360,16 @@ impl<'a> Evaluator<'a> {
         } else {
             locked(decision, block_for)
         })
+    }
+
+    /// The usage beyond the limit.
+    fn debt(&mut self, i: usize, demand: &Demand) -> u64 {
+        let limit = &self.spec(self.touched[i].limit_ref).limit;
+        // A shaper's first unit has left its queue.
+        let room = limit.cap().saturating_add(matches!(limit.algorithm(), Algorithm::Shaper { .. }).into());
+        let (at, out) = (self.at, self.shard.ledger.outstanding(demand.key, self.at));
+        let usage = limit.perform(Operation::Inspect, self.owned_state(i), at, TokenRequest::PEEK, out);
+        usage.remaining.saturating_sub(room)
     }
 
     /// A usage query only reads. It reports the rest of a lockout as `next_unit_after`, and as `granted` the usage that
@@ -494,6 +526,15 @@ impl<'a> Evaluator<'a> {
             }
         }
         self.touched.clear();
+        // These are recorded again below. Older replicas record them twice, and must reach the same state.
+        if self.shard.replication.has_feature_level_10() {
+            let is_repeated = |refusal: &LockingRefusal| {
+                unconditional.iter().any(|demand| {
+                    demand.key == refusal.counter && usize::try_from(demand.limit) == Ok(refusal.limit_index)
+                })
+            };
+            self.lockouts.retain(|refusal| !is_repeated(refusal));
+        }
         for demand in unconditional {
             self.demand(demand)?;
         }

@@ -44,7 +44,7 @@ pub struct Uncommitted {
 
 #[derive(Clone, Debug)]
 struct Counter {
-    limit: Limit,
+    spec: LimitSpec,
     state: State,
     carried: Stamp,
     /// Units in `usage`.
@@ -112,7 +112,7 @@ impl Uncommitted {
     pub fn has_used_allowance(&self, charge: &Charge) -> bool {
         self.counters
             .get(&charge.key)
-            .is_some_and(|counter| counter.ahead_with(charge.units) > counter.limit.allowance())
+            .is_some_and(|counter| counter.ahead_with(charge.units) > counter.spec.limit.allowance())
     }
 
     /// The reply to a command that needs no commit first, because it changes nothing or because `holder` has a standing
@@ -259,7 +259,7 @@ impl Uncommitted {
         }
     }
 
-    /// The counter as of `at`, if it is ahead of the log under this limit.
+    /// The counter as of `at`, if it is ahead of the log. One that is converted to `spec` must not be charged from memory.
     pub(crate) fn load(
         &self,
         shard: &Shard,
@@ -268,20 +268,29 @@ impl Uncommitted {
         spec: &LimitSpec,
         at: Stamp,
     ) -> Option<TouchedCounter> {
-        let counter =
-            self.counters.get(&key).filter(|counter| counter.limit.has_same_parameters(&spec.limit))?;
+        let counter = self.counters.get(&key)?;
+        let own = &counter.spec;
+        let is_converted = !own.limit.has_same_parameters(&spec.limit);
+        if is_converted && (spec.version < own.version || own.limit.fresh_at(&counter.state) <= at) {
+            return None;
+        }
         let mut state = counter.state.clone();
         if let Some(end) = counter.lease_ends.filter(|&end| end <= at) {
             let unexpired = shard.ledger.outstanding(key, end.before(Nanos(1)));
             let mut out = unexpired.units();
             for ended in unexpired.due().iter().take_while(|expiry| expiry.at <= at) {
-                counter.limit.spent(&mut state, ended.at, ended.units, out);
+                own.limit.spent(&mut state, ended.at, ended.units, out);
                 out = out.saturating_sub(ended.units);
             }
         }
-        let mut touched = TouchedCounter::new(key, limit_index, state, true);
+        let mut touched = TouchedCounter::new(key, limit_index, spec.limit.fresh(), true);
         touched.carried = counter.carried;
-        Some(touched)
+        Some(shard.carry_over(touched, (own, state), spec, at))
+    }
+
+    /// The limit under which a counter is ahead of the log, if that is newer than `spec`.
+    pub(crate) fn newer_limit(&self, key: Key, spec: &LimitSpec) -> Option<&LimitSpec> {
+        Some(&self.counters.get(&key)?.spec).filter(|own| own.version > spec.version)
     }
 
     fn queued_id(&self, acquire: &Acquire) -> Option<RequestId> {
@@ -324,7 +333,7 @@ impl Uncommitted {
                 || planted::is(Bug::UncommittedUnbounded);
             return fits
                 && counter.lease_ends.is_none_or(|end| at < end)
-                && counter.limit.has_same_parameters(&spec.limit);
+                && counter.spec.limit.has_same_parameters(&spec.limit);
         }
         // Replicas may have swept a fresh counter by the time they replay this, so it needs room like a new one.
         let unlogged = self.counters.len() + self.in_flight.len() + acquire.demands.len();
@@ -353,11 +362,18 @@ impl Uncommitted {
                 self.counters.get(&demand.key).map_or((0, 0), |counter| (counter.queued, counter.in_flight));
             let units =
                 if spec.limit.operation().is_unconditional() { demand.ask.max } else { decision.granted };
-            let (limit, queued) = (spec.limit.clone(), queued.saturating_add(units));
+            let queued = queued.saturating_add(units);
             let lease_ends = shard.ledger.outstanding(demand.key, at).due().first().map(|expiry| expiry.at);
             self.counters.insert(
                 demand.key,
-                Counter { limit, state, carried: touched.carried, queued, in_flight, lease_ends },
+                Counter {
+                    spec: spec.clone(),
+                    state,
+                    carried: touched.carried,
+                    queued,
+                    in_flight,
+                    lease_ends,
+                },
             );
             let limit = limit_index(&mut self.usage.limits, spec);
             self.usage.charges.push(Charge { key: demand.key, limit, units, at });

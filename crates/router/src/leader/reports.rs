@@ -30,7 +30,7 @@ impl<T> Leader<T> {
         self.reports_due
     }
 
-    /// The refusal that `acquire` gets after the uncommitted reports on its counters.
+    /// The refusal that `acquire` gets after the uncommitted reports on its counters. A retry keeps its first reply.
     pub(super) fn refusal_behind_reports(
         &mut self,
         replica: Replica<'_>,
@@ -39,9 +39,10 @@ impl<T> Leader<T> {
         acquire: &Acquire,
     ) -> Option<Reply> {
         let Replica { shard, at, .. } = replica;
+        let is_new = || acquire.id.is_none_or(|id| shard.cached_reply(id).is_none());
         let ahead = may_refuse_early(limits, acquire)
             .then(|| sharing_a_counter(self.queued_of(replica, Waiter::is_unhurried), acquire))
-            .filter(|ahead| !ahead.is_empty())?;
+            .filter(|ahead| !ahead.is_empty() && is_new())?;
         let projected = self.uncommitted.projected(shard, &ahead, QueuedCommand { limits, command, at });
         let reply = projected.reviewed_preview(&mut self.recalls, limits, acquire, at);
         matches!(&reply, Reply::Acquired(acquired) if !acquired.admitted).then_some(reply)

@@ -211,6 +211,20 @@ fn a_takeovers_charge_starts_no_lockout_after_the_limit_is_changed() {
 }
 
 #[test]
+fn a_takeovers_charge_does_not_bring_the_lockout_by_reports_forward() {
+    let spec = LimitSpec { limit: daily_quota(5_000).limit.with_block_for(DAY), ..per_minute_bucket() };
+    let report = with_operation(&spec, Operation::Report);
+    let mut group = LeaderAndShard::with_lease_covering(&spec);
+    group.fail_over();
+    group.decide(&report, 1, 4_990);
+    let is_locked_out = |_: &u64| {
+        group.decide(&report, 1, 1);
+        group.decide(&with_operation(&spec, Operation::Inspect), 1, 0).next_unit_after > Nanos::ZERO
+    };
+    assert_eq!((4_991..5_010).find(is_locked_out), Some(5_000));
+}
+
+#[test]
 fn an_early_refusal_that_is_excused_announces_no_lockout() {
     for LimitSpec { limit, .. } in [per_minute_bucket(), daily_quota(3_000)] {
         let limit = limit.with_block_for(DAY).with_when_late(WhenLate::Charge);
