@@ -239,15 +239,8 @@ impl Calls {
         }
         let mut messages = Vec::new();
         while let Some(id) = self.unbatched.pop_front() {
-            if let Some((group, request)) = self.calls.get(id).map(|call| (call.group, call.request.clone()))
-            {
-                messages.extend(self.send(
-                    (group, Kind::of(&request)),
-                    vec![id],
-                    request,
-                    &leaders(group),
-                    now,
-                ));
+            if let Some(request) = self.calls.get(id).map(|call| call.request.clone()) {
+                messages.extend(self.send(vec![id], request, &leaders, now));
             }
         }
         let mut next_send_at = None;
@@ -255,13 +248,7 @@ impl Calls {
             while self.queue(group, kind).sends_at(kind).is_some_and(|at| at <= now)
                 && let Some((ids, batch)) = self.gather(group, kind)
             {
-                messages.extend(self.send(
-                    (group, kind),
-                    ids,
-                    Request::Commands(batch),
-                    &leaders(group),
-                    now,
-                ));
+                messages.extend(self.send(ids, Request::Commands(batch), &leaders, now));
             }
             if !self.queue(group, kind).calls.is_empty() {
                 self.backlog.insert((group, kind));
@@ -273,33 +260,22 @@ impl Calls {
     }
 
     /// Finishes or retries the calls of a message. Poll afterwards.
-    pub(crate) fn respond(&mut self, id: MessageId, response: Response, now: Time) {
+    pub(crate) fn respond(&mut self, id: MessageId, mut response: Response, now: Time) {
         let Some(flight) = self.in_flight.remove(&id) else { return };
         let expected =
             if flight.is_batch { flight.calls.iter().map(|&(_, commands)| commands).sum() } else { 1 };
-        let response = match response {
-            Response::Replies(replies) if replies.len() != expected => Response::Malformed { sent: true },
-            response @ (Response::Replies(_)
-            | Response::Control(_)
-            | Response::Failed(..)
-            | Response::Unreachable { .. }
-            | Response::Malformed { .. }
-            | Response::TimedOut) => response,
-        };
+        if matches!(&response, Response::Replies(replies) if replies.len() != expected) {
+            response = Response::Malformed { sent: true };
+        }
         let (attempt, failed) = classify(&response, &flight, self.node, now);
         let is_remote = flight.to != self.node;
         self.queue(flight.group, flight.kind).messages -= usize::from(flight.is_batch);
         if let Some(attempt) = attempt.filter(|_| is_remote) {
             self.group(flight.group).route.record_attempt(flight.to, attempt, now);
         }
-        let (mut replies, control) = match response {
-            Response::Replies(replies) => (replies.into_iter(), None),
-            Response::Control(reply) => (Vec::new().into_iter(), Some(reply)),
-            Response::Failed(..)
-            | Response::Unreachable { .. }
-            | Response::Malformed { .. }
-            | Response::TimedOut => (Vec::new().into_iter(), None),
-        };
+        let control = if let Response::Control(reply) = response { Some(reply) } else { None };
+        let mut replies =
+            if let Response::Replies(replies) = response { replies } else { Vec::new() }.into_iter();
         for (id, commands) in flight.calls {
             let replies: Vec<_> = replies.by_ref().take(if flight.is_batch { commands } else { 1 }).collect();
             let Some(call) = self.remove(id) else { continue };
@@ -380,15 +356,14 @@ impl Calls {
 
     fn send(
         &mut self,
-        (group, kind): (Group, Kind),
         ids: Vec<CallId>,
         request: Request,
-        leaders: &Leaders,
+        leaders: &impl Fn(Group) -> Leaders,
         now: Time,
     ) -> Option<Message> {
-        let node = self.node;
+        let (node, &Call { group, kind, .. }) = (self.node, self.calls.get(*ids.first()?)?);
         let route = &mut self.group(group).route;
-        let picked = match leaders {
+        let picked = match &leaders(group) {
             Leaders::Here => Some((node, Duration::MAX)),
             // `followed` is the leader that this node's replica follows.
             Leaders::Elsewhere { followed, others } => {

@@ -71,35 +71,23 @@ impl<H: Host> Router<H> {
     /// A router without calls, which counts into `meters`.
     pub fn new(host: H, meters: Arc<Meters>) -> Self {
         let calls = Mutex::new(Calls::new(host.node(), host.random(), Arc::clone(&meters)));
-        let (
-            recent_refusals,
-            arrival_order,
-            shaper_order,
-            failed_registrations,
-            multi_shard_permits,
-            rollback_permits,
-            unknown_outcome_permits,
-            grace_permits,
-            report_permits,
-            transfer_permits,
-        ) = Default::default();
         Self(Arc::new(Shared {
             host,
             meters,
             calls,
-            recent_refusals,
-            arrival_order,
-            shaper_order,
-            failed_registrations,
-            multi_shard_permits,
-            rollback_permits,
-            unknown_outcome_permits,
-            grace_permits,
+            recent_refusals: Mutex::default(),
+            arrival_order: ArrivalOrder::default(),
+            shaper_order: ArrivalOrder::default(),
+            failed_registrations: Mutex::default(),
+            multi_shard_permits: Permits::default(),
+            rollback_permits: Permits::default(),
+            unknown_outcome_permits: Permits::default(),
+            grace_permits: Permits::default(),
             bursts: Bursts::default(),
             recent_reports: Mutex::default(),
             open_reports: Mutex::default(),
-            report_permits,
-            transfer_permits,
+            report_permits: Permits::default(),
+            transfer_permits: Permits::default(),
         }))
     }
 

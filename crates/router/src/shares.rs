@@ -36,7 +36,6 @@ pub(crate) struct DividedAmongShares {
     pub(crate) acquire: Acquire,
     /// The number of demands that each original demand was divided into.
     parts: Vec<usize>,
-    costs: Vec<u64>,
 }
 
 impl DividedAmongShares {
@@ -71,14 +70,14 @@ impl DividedAmongShares {
             }
             parts.push(demands.len() - before);
         }
-        let costs = demands.iter().map(|demand| demand.ask.max).collect();
-        Some(Self { limits: divided, acquire: Acquire { demands, ..*acquire }, parts, costs })
+        Some(Self { limits: divided, acquire: Acquire { demands, ..*acquire }, parts })
     }
 
     /// Turns the reply to [`Self::acquire`] into one with a decision for each original demand.
     pub(crate) fn merge(&self, reply: &mut Reply) {
         let Reply::Acquired(acquired) = reply else { return };
-        let mut decided = std::mem::take(&mut acquired.decisions).into_iter().zip(self.costs.iter().copied());
+        let costs = self.acquire.demands.iter().map(|demand| demand.ask.max);
+        let mut decided = std::mem::take(&mut acquired.decisions).into_iter().zip(costs);
         let merged =
             self.parts.iter().filter_map(|&parts| merge(&decided.by_ref().take(parts).collect::<Vec<_>>()));
         acquired.decisions = merged.collect();

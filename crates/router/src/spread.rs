@@ -34,7 +34,7 @@ pub(crate) use bursts::Bursts;
 pub(crate) use refusers::RecentRefusals;
 pub(crate) use reports::{OpenReports, RecentReports};
 use reports::{REPORT_MAX, is_report};
-use split::{only_shard, split_refund, split_reset};
+use split::{only_shard, positions_by_shard};
 
 /// What is known of a batch when it arrives.
 #[derive(Clone, Copy, Debug)]
@@ -133,7 +133,7 @@ impl<H: Host> Router<H> {
         deadline: Time,
     ) -> Result<Vec<Reply>, RequestError> {
         let (host, call_ends) = (self.host(), late::grace_end(&call.batch().limits, deadline));
-        let work = Box::pin(async move { (call.replies(deadline, call_ends).await, call) });
+        let work = async move { (call.replies(deadline, call_ends).await, call) };
         let (replies, call) =
             timeout_at(host, deadline, Uncancellable::new(host, work)).await.ok_or(RequestError::Deadline)?;
         // Any later, a sidecar could time out and fail open.
@@ -206,13 +206,10 @@ impl<H: Host> Router<H> {
         permit: Permit,
     ) -> Uncancellable<'_, H, Result<Vec<Reply>, RequestError>> {
         let router = self.clone();
-        Uncancellable::new(
-            self.host(),
-            Box::pin(async move {
-                let _permit = permit;
-                router.one_by_one(&batch, shards, deadline).await
-            }),
-        )
+        Uncancellable::new(self.host(), async move {
+            let _permit = permit;
+            router.one_by_one(&batch, shards, deadline).await
+        })
     }
 
     async fn one_by_one(
@@ -238,33 +235,27 @@ impl<H: Host> Router<H> {
 
     async fn refund(&self, refund: &Refund, shards: Shards, deadline: Time) -> Result<Reply, RequestError> {
         let mut units = vec![0; refund.items.len()];
-        for (nth, (shard, (part, positions))) in split_refund(refund, shards).into_iter().enumerate() {
-            let answered = self.call_one(shard, Vec::new(), Command::Refund(part), deadline).await;
-            match answered.map_err(|error| error.outcome_unknown_if(nth > 0))? {
-                Reply::Refunded(returned) => {
-                    positions
-                        .iter()
-                        .zip(returned)
-                        .for_each(|(&position, returned)| units[position] = returned);
-                }
-                other @ (Reply::Refused(_) | Reply::Acquired(_) | Reply::Reset(_) | Reply::Leased(_)) => {
-                    return Ok(other);
-                }
-            }
+        let parts = positions_by_shard(refund.items.iter().map(|item| item.key), shards);
+        for (nth, (shard, positions)) in parts.into_iter().enumerate() {
+            let part =
+                Refund { id: refund.id, items: positions.iter().map(|&at| refund.items[at]).collect() };
+            let reply = self.call_one(shard, Vec::new(), Command::Refund(part), deadline).await;
+            let reply = reply.map_err(|error| error.outcome_unknown_if(nth > 0))?;
+            let Reply::Refunded(returned) = reply else { return Ok(reply) };
+            positions.into_iter().zip(returned).for_each(|(at, returned)| units[at] = returned);
         }
         Ok(Reply::Refunded(units))
     }
 
     async fn reset(&self, reset: &Reset, shards: Shards, deadline: Time) -> Result<Reply, RequestError> {
         let mut had_usage: u32 = 0;
-        for (nth, (shard, part)) in split_reset(reset, shards).into_iter().enumerate() {
-            let answered = self.call_one(shard, Vec::new(), Command::Reset(part), deadline).await;
-            match answered.map_err(|error| error.outcome_unknown_if(nth > 0))? {
-                Reply::Reset(part) => had_usage = had_usage.saturating_add(part),
-                other @ (Reply::Refused(_) | Reply::Acquired(_) | Reply::Refunded(_) | Reply::Leased(_)) => {
-                    return Ok(other);
-                }
-            }
+        let parts = positions_by_shard(reset.keys.iter().copied(), shards);
+        for (nth, (shard, positions)) in parts.into_iter().enumerate() {
+            let part = Reset { keys: positions.into_iter().map(|at| reset.keys[at]).collect() };
+            let reply = self.call_one(shard, Vec::new(), Command::Reset(part), deadline).await;
+            let reply = reply.map_err(|error| error.outcome_unknown_if(nth > 0))?;
+            let Reply::Reset(part) = reply else { return Ok(reply) };
+            had_usage = had_usage.saturating_add(part);
         }
         Ok(Reply::Reset(had_usage))
     }

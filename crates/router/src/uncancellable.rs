@@ -14,8 +14,8 @@ pub(crate) struct Uncancellable<'a, H: Host, T: 'static> {
 }
 
 impl<'a, H: Host, T> Uncancellable<'a, H, T> {
-    pub(crate) const fn new(host: &'a H, work: BoxFuture<'static, T>) -> Self {
-        Self { host, work: Some(work) }
+    pub(crate) fn new(host: &'a H, work: impl Future<Output = T> + Send + 'static) -> Self {
+        Self { host, work: Some(Box::pin(work)) }
     }
 }
 

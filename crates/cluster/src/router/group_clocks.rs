@@ -10,7 +10,7 @@ use std::sync::Arc;
 use leasehold_consensus::types::GroupId;
 use leasehold_model::Stamp;
 use leasehold_shard::{ClockOrigin, SlewingClock};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::clock::Clock;
 
@@ -32,34 +32,27 @@ impl GroupClocks {
         Self { clock, by_group: Mutex::default() }
     }
 
-    /// The current timestamp for a leader in `term`. Starts that term's clock if needed. `None` if this node
-    /// has since led a later term.
+    /// The current timestamp for a leader in `term`. Starts that term's clock if needed. `None` if it has no origin yet, or
+    /// this node has since led a later term.
     pub(crate) fn stamp(
         &self,
         group: GroupId,
         term: u64,
-        clock_origin: impl FnOnce() -> ClockOrigin,
+        origin: impl FnOnce() -> Option<ClockOrigin>,
     ) -> Option<Stamp> {
-        if let Some(stamp) = self.stamp_if_started(group, term) {
-            return stamp;
+        let needs_start =
+            |clocks: &BTreeMap<_, TermClock>| clocks.get(&group).is_none_or(|last| last.term < term);
+        let mut clocks = self.by_group.lock();
+        if needs_start(&clocks) {
+            // Without the lock, so that a busy state machine does not block other groups.
+            let origin = MutexGuard::unlocked(&mut clocks, origin)?;
+            if needs_start(&clocks) {
+                let clock = origin.start_clock(self.clock.boot(), self.clock.wall());
+                clocks.insert(group, TermClock { term, clock });
+            }
         }
-        // Called without the lock, so that a busy state machine does not block other groups.
-        let clock_origin = clock_origin();
-        let started = clock_origin.start_clock(self.clock.boot(), self.clock.wall());
-        let mut by_group = self.by_group.lock();
-        let current = by_group.entry(group).or_insert(TermClock { term, clock: started });
-        if current.term < term {
-            *current = TermClock { term, clock: started };
-        }
-        (current.term == term).then(|| current.clock.stamp(self.clock.boot(), || self.clock.wall()))
-    }
-
-    /// Reads a clock that is already running. `None` if the clock of `term` has not started, and `Some(None)`
-    /// if a later term's has.
-    pub(crate) fn stamp_if_started(&self, group: GroupId, term: u64) -> Option<Option<Stamp>> {
-        let mut by_group = self.by_group.lock();
-        let current = by_group.get_mut(&group).filter(|current| current.term >= term)?;
-        Some((current.term == term).then(|| current.clock.stamp(self.clock.boot(), || self.clock.wall())))
+        let current = clocks.get_mut(&group).filter(|current| current.term == term)?;
+        Some(current.clock.stamp(self.clock.boot(), || self.clock.wall()))
     }
 }
 

@@ -55,15 +55,9 @@ impl LocalGroups {
     /// group, or is still reading the other replicas' clocks.
     pub(crate) fn term_and_stamp(&self, group: GroupId) -> Option<(u64, Stamp)> {
         let term = self.runner.term_led(group)?;
-        let stamp = match self.clocks.stamp_if_started(group, term) {
-            Some(stamp) => stamp,
-            None => {
-                let clock_origin = self.clock_origin(group)?;
-                self.clocks.stamp(group, term, || clock_origin)
-            }
-        };
+        let stamp = self.clocks.stamp(group, term, || self.clock_origin(group))?;
         // Check the Raft lease after taking the timestamp: the process may have been suspended in between.
-        self.serves(group).then_some((term, stamp?))
+        self.serves(group).then_some((term, stamp))
     }
 
     /// The point from which a new leader's clock starts.

@@ -130,7 +130,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     /// Reads the counters of a refused request again if their uncharged state cannot be computed
     /// from the decision.
     async fn reread_counters(&self, part: &Part, outcome: &mut Outcome) {
-        let (Outcome::RolledBack(acquired) | Outcome::Previewed(acquired)) = outcome else { return };
+        let Outcome::Uncharged(acquired) = outcome else { return };
         let to_reread = part.demands_to_reread(acquired);
         let demands = to_reread
             .iter()
@@ -344,7 +344,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         )
         .await;
         self.parts[..passed.len()].iter().for_each(|part| self.forget_lockouts(part));
-        let earlier = passed.into_iter().map(Outcome::RolledBack);
+        let earlier = passed.into_iter().map(Outcome::Uncharged);
         let mut outcomes: Vec<_> = earlier.chain([Outcome::Decided(denied)]).chain(later).collect();
         for (part, outcome) in self.parts.iter().zip(&mut outcomes) {
             timeout_at(self.router.host(), answer_by, self.reread_counters(part, outcome)).await;
@@ -395,7 +395,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                 }
                 reply
             };
-            Uncancellable::new(self.router.host(), Box::pin(write)).await
+            Uncancellable::new(self.router.host(), write).await
         } else if let Some(denied) = self.check.and_then(|check| check.denial_of(part)) {
             // It was refused in the same round. To a preview, its cached reply would look like a reused id.
             return Outcome::Decided(denied);
@@ -404,8 +404,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         };
         self.record(part, &reply);
         match reply {
-            Ok(Reply::Acquired(acquired)) if writes => Outcome::RolledBack(acquired),
-            Ok(Reply::Acquired(acquired)) => Outcome::Previewed(acquired),
+            Ok(Reply::Acquired(acquired)) => Outcome::Uncharged(acquired),
             Ok(_) | Err(_) => Outcome::Unanswered,
         }
     }

@@ -72,7 +72,7 @@ impl<H: Host> Router<H> {
             return;
         }
         if let Ok(Reply::Acquired(acquired)) = self.preview_as_refused(part, deadline).await {
-            *outcome = Outcome::Previewed(acquired);
+            *outcome = Outcome::Uncharged(acquired);
         }
     }
 

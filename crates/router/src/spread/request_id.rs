@@ -156,7 +156,7 @@ impl<H: Host> Router<H> {
         let (call, now) = (self.shard_call(shard, Batch { settled, ..nothing }), self.host().now());
         let withdraw = async move { call.reply(deadline + GRACE).await };
         let until = now + deadline.since(now) / REGISTRATION_TIME_DIVISOR;
-        timeout_at(self.host(), until, Uncancellable::new(self.host(), Box::pin(withdraw))).await;
+        timeout_at(self.host(), until, Uncancellable::new(self.host(), withdraw)).await;
     }
 
     /// Sends a registration, and returns whether another request is known by `wait_until` to hold the id.
@@ -175,8 +175,7 @@ impl<H: Host> Router<H> {
             }
             reply
         };
-        let reply =
-            timeout_at(self.host(), wait_until, Uncancellable::new(self.host(), Box::pin(register))).await;
+        let reply = timeout_at(self.host(), wait_until, Uncancellable::new(self.host(), register)).await;
         reply == Some(Ok(REUSED))
     }
 

@@ -135,22 +135,10 @@ impl<H: Host> Router<H> {
             is_admitted: OnceLock::new(),
         });
         let (host, router, running) = (self.host(), self.clone(), Arc::clone(&check));
-        let mut work = Uncancellable::new(
-            host,
-            Box::pin(async move {
-                let _permit = permit;
-                MultiShardAcquire::new(
-                    &router,
-                    &running.batch,
-                    &running.acquire,
-                    shards,
-                    deadline,
-                    Some(&running),
-                )
-                .run()
-                .await
-            }),
-        );
+        let mut work = Uncancellable::new(host, async move {
+            let (_permit, RunningCheck { batch, acquire, .. }) = (permit, &*running);
+            MultiShardAcquire::new(&router, batch, acquire, shards, deadline, Some(&running)).run().await
+        });
 
         let fails_closed = || late::rolls_back(&check.batch.limits, &check.acquire);
         let verdict = || {

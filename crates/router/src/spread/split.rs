@@ -9,9 +9,7 @@ use leasehold_limit::late::WhenLate;
 use leasehold_limit::{Algorithm, Decision, Limit, Operation};
 use leasehold_model::{Key, Nanos, ShardId, Stamp};
 use leasehold_placement::Shards;
-use leasehold_shard::{
-    Acquire, Acquired, Demand, LimitSpec, Refund, RefundItem, Reset, is_pending, limit_index,
-};
+use leasehold_shard::{Acquire, Acquired, Demand, LimitSpec, RefundItem, is_pending, limit_index};
 use smallvec::SmallVec;
 
 use crate::late;
@@ -118,10 +116,8 @@ fn needs_own_turn(limits: &[LimitSpec], demand: &Demand) -> bool {
 pub(crate) enum Outcome {
     /// The shard decided.
     Decided(Acquired),
-    /// The shard's charge, if any, was rolled back because another shard refused.
-    RolledBack(Acquired),
-    /// Another shard refused first, so this part was only previewed.
-    Previewed(Acquired),
+    /// Another shard refused, so this part was rolled back or only previewed.
+    Uncharged(Acquired),
     /// The verdict is known without this part, which gave no decision.
     Unanswered,
 }
@@ -211,19 +207,11 @@ pub(super) fn required_parts_pass(parts: &[Part], outcomes: &[Outcome]) -> bool 
 }
 
 pub(super) fn peek_charge_shadow_order(demands: &[Demand]) -> u8 {
-    let enforced = |demand: &Demand| !demand.shadow;
-    let takes = |demand: &Demand| !demand.ask.is_peek();
-    if demands.iter().any(|demand| enforced(demand) && takes(demand)) {
-        1
-    } else if demands.iter().any(takes) && !demands.iter().any(enforced) {
-        2
-    } else if demands.iter().any(takes) {
-        // Shadow charges beside enforced peeks: the part may refuse, and may need a rollback, like
-        // any other that charges.
-        1
-    } else {
-        0
+    if demands.iter().all(|demand| demand.ask.is_peek()) {
+        return 0;
     }
+    // Shadow charges beside enforced peeks may refuse and need a rollback, like any other charge.
+    if demands.iter().all(|demand| demand.shadow) { 2 } else { 1 }
 }
 
 /// Merges the parts' outcomes into one reply. Its `at` is the earliest of an admitted request's parts, so that a
@@ -240,7 +228,7 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
                 merged.at = if keeps_earliest { merged.at.min(acquired.at) } else { acquired.at };
                 acquired
             }
-            Outcome::RolledBack(acquired) | Outcome::Previewed(acquired) => {
+            Outcome::Uncharged(acquired) => {
                 merged.admitted = false;
                 acquired
             }
@@ -309,25 +297,13 @@ pub(crate) fn rollback_items(part: &Part, acquired: &Acquired) -> Vec<RefundItem
         .collect()
 }
 
-/// The parts of a reset, by ascending shard.
-pub(crate) fn split_reset(reset: &Reset, shards: Shards) -> BTreeMap<ShardId, Reset> {
-    let mut parts: BTreeMap<ShardId, Reset> = BTreeMap::new();
-    for &key in &reset.keys {
-        parts.entry(shards.of(key)).or_insert_with(|| Reset { keys: Vec::new() }).keys.push(key);
-    }
-    parts
-}
-
-/// The parts of a refund, by ascending shard, and each item's index in the whole refund.
-pub(crate) fn split_refund(refund: &Refund, shards: Shards) -> BTreeMap<ShardId, (Refund, Vec<usize>)> {
-    let mut parts: BTreeMap<ShardId, (Refund, Vec<usize>)> = BTreeMap::new();
-    for (position, &item) in refund.items.iter().enumerate() {
-        let part = parts
-            .entry(shards.of(item.key))
-            .or_insert_with(|| (Refund { id: refund.id, items: Vec::new() }, Vec::new()));
-        part.0.items.push(item);
-        part.1.push(position);
-    }
+/// The positions of the keys of each shard.
+pub(crate) fn positions_by_shard(
+    keys: impl Iterator<Item = Key>,
+    shards: Shards,
+) -> BTreeMap<ShardId, Vec<usize>> {
+    let mut parts = BTreeMap::<_, Vec<_>>::new();
+    keys.enumerate().for_each(|(at, key)| parts.entry(shards.of(key)).or_default().push(at));
     parts
 }
 

@@ -43,7 +43,7 @@ fn clock_origin(empty: bool) -> ClockOrigin {
 
 fn check_begins(wall: u64, clock_origin: ClockOrigin, at: u64) {
     let (_, clocks) = clocks(wall);
-    assert_eq!(clocks.stamp(GROUP, 1, || clock_origin), Some(Stamp(at * SECOND)));
+    assert_eq!(clocks.stamp(GROUP, 1, || Some(clock_origin)), Some(Stamp(at * SECOND)));
 }
 
 #[test]
@@ -67,14 +67,14 @@ fn the_clock_of_an_empty_shard_begins_at_wall_time_unless_that_is_earlier() {
 #[test]
 fn within_a_term_a_group_clock_runs_with_the_boot_clock() {
     let (manual, clocks) = clocks(1007);
-    assert_eq!(clocks.stamp(GROUP, 1, || clock_origin(false)), Some(Stamp(1007 * SECOND)));
+    assert_eq!(clocks.stamp(GROUP, 1, || Some(clock_origin(false))), Some(Stamp(1007 * SECOND)));
     manual.boot.store(110 * SECOND, Ordering::Relaxed);
     manual.wall.store(0, Ordering::Relaxed);
     // The starting point is read only once per term.
-    let stamp = clocks.stamp(GROUP, 1, || ClockOrigin { anchor: None, empty: true });
+    let stamp = clocks.stamp(GROUP, 1, || Some(ClockOrigin { anchor: None, empty: true }));
     assert_eq!(stamp, Some(Stamp(1017 * SECOND)));
     manual.boot.store(120 * SECOND, Ordering::Relaxed);
-    let stamp = clocks.stamp(GROUP, 1, || clock_origin(false)).unwrap();
+    let stamp = clocks.stamp(GROUP, 1, || Some(clock_origin(false))).unwrap();
     assert_eq!(stamp, Stamp(1027 * SECOND).before(Nanos::from_millis(10)), "leans toward wall time by 0.1 %");
 }
 
@@ -82,9 +82,9 @@ fn within_a_term_a_group_clock_runs_with_the_boot_clock() {
 fn each_term_begins_anew_and_an_earlier_one_has_no_time_any_more() {
     let (_, clocks) = clocks(5000);
     assert_eq!(
-        clocks.stamp(GROUP, 2, || ClockOrigin { anchor: None, empty: true }),
+        clocks.stamp(GROUP, 2, || Some(ClockOrigin { anchor: None, empty: true })),
         Some(Stamp(5000 * SECOND))
     );
-    assert_eq!(clocks.stamp(GROUP, 3, || clock_origin(false)), Some(Stamp(1007 * SECOND)));
-    assert_eq!(clocks.stamp(GROUP, 2, || clock_origin(false)), None);
+    assert_eq!(clocks.stamp(GROUP, 3, || Some(clock_origin(false))), Some(Stamp(1007 * SECOND)));
+    assert_eq!(clocks.stamp(GROUP, 2, || Some(clock_origin(false))), None);
 }

@@ -84,9 +84,9 @@ fn what_a_refused_request_had_taken_reads_as_given_back() {
     let parts =
         split_acquire(&[spec(1)], &acquire((0..4).map(|shard| demand(shard, 1, false)).collect()), shards());
     let outcomes = [
-        Outcome::RolledBack(shard_reply(10, vec![granted(3)])),
+        Outcome::Uncharged(shard_reply(10, vec![granted(3)])),
         Outcome::Decided(shard_reply(20, vec![denied()])),
-        Outcome::Previewed(shard_reply(30, vec![granted(7)])),
+        Outcome::Uncharged(shard_reply(30, vec![granted(7)])),
         Outcome::Unanswered,
     ];
     let uncharged = |remaining| Decision { granted: 0, remaining, ..Decision::NOT_EVALUATED };
@@ -106,15 +106,9 @@ fn a_rollback_refunds_each_grant_with_its_timestamp() {
 }
 
 #[test]
-fn resets_and_refunds_come_apart_by_shard() {
-    let key = |n| Key { high: n, low: n };
-    let parts = split_reset(&Reset { keys: vec![key(5), key(2), key(1)] }, shards());
-    let keys: Vec<_> = parts.into_iter().map(|(shard, part)| (shard.0, part.keys)).collect();
-    assert_eq!(keys, [(1, vec![key(5), key(1)]), (2, vec![key(2)])]);
-    let item = |n| RefundItem { key: key(n), cost: n, charged_at: Stamp(n) };
-    let parts = split_refund(&Refund { id: ID, items: vec![item(5), item(2), item(1)] }, shards());
-    assert_eq!(parts[&ShardId(1)], (Refund { id: ID, items: vec![item(5), item(1)] }, vec![0, 2]));
-    assert_eq!(parts[&ShardId(2)], (Refund { id: ID, items: vec![item(2)] }, vec![1]));
+fn keys_are_grouped_by_shard_in_their_order() {
+    let parts = positions_by_shard([5, 2, 1].into_iter().map(|n| Key { high: n, low: n }), shards());
+    assert_eq!(parts, [(ShardId(1), vec![0, 2]), (ShardId(2), vec![1])].into());
 }
 
 fn any_demand() -> impl Strategy<Value = Demand> {
