@@ -31,6 +31,7 @@ pub(crate) const RESTORE_MARKER_FILE: &str = "restore.unfinished";
 
 const NODE_ID_KEY: &str = "node/candidate";
 const BOOT_COUNTER_KEY: &str = "node/boot";
+const NEVER_SERVED_KEY: &str = "node/never-served";
 const LOG_CREATED_KEY: &str = "node/log";
 pub(crate) const CLUSTER_NAME_KEY: &str = "cluster/name";
 const BOOTSTRAP_RECORD_KEY: &str = "cluster/founding";
@@ -43,7 +44,6 @@ pub(crate) struct DataDir {
     path: PathBuf,
     node: NodeId,
     boot_counter: u64,
-    first_start: bool,
     /// `None` after closing. The mutex makes read-modify-write sequences atomic.
     open: Mutex<Option<Open>>,
 }
@@ -75,11 +75,13 @@ impl DataDir {
         let meta = Meta::open(&path.join("meta"))?;
         check_level(&meta, levels)?;
         let node = load_or_create_node_id(&meta)?;
-        let first_start = read_number(&meta, BOOT_COUNTER_KEY)?.is_none();
+        if read_number(&meta, BOOT_COUNTER_KEY)?.is_none() {
+            meta.put(NEVER_SERVED_KEY, &[])?;
+        }
         let boot_counter = next_boot(&meta, wall)?;
         check_name(&meta, path, name)?;
         let open = Mutex::new(Some(Open { meta, _lock: lock }));
-        Ok(Self { path: path.to_owned(), node, boot_counter, first_start, open })
+        Ok(Self { path: path.to_owned(), node, boot_counter, open })
     }
 
     pub(crate) const fn node(&self) -> NodeId {
@@ -91,9 +93,15 @@ impl DataDir {
         self.boot_counter
     }
 
-    /// Whether no node has run on this directory before: it is new, or freshly restored.
-    pub(crate) const fn is_first_start(&self) -> bool {
-        self.first_start
+    /// Returns whether no node has served from this directory before: it is new, or freshly restored. A failed start does not count.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub(crate) fn begin_serving(&self) -> Result<bool, MetaError> {
+        self.with_meta(|meta| match meta.get(NEVER_SERVED_KEY)? {
+            Some(_) => meta.remove(NEVER_SERVED_KEY).map(|()| true),
+            None => Ok(false),
+        })
     }
 
     pub(crate) fn replicas_dir(&self) -> PathBuf {

@@ -84,6 +84,26 @@ async fn usage_survives_a_restore_into_a_cluster_of_another_size() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_an_outage_nodes_find_the_peers_that_joined_since_the_control_groups_snapshot() {
+    let old = start_three_nodes().await;
+    assert!(take(&old, 0, "ten", "a").await);
+    let mut new = prepare_cluster(1).await;
+    expect_success(&restore(&new, 0, &save(&old, "archive")));
+    new.restart(0);
+    new.wait_until_ready(0).await;
+    let joiners = [new.add_node().await, new.add_node().await];
+    wait_for_placement(&new, 3, 3).await;
+
+    (0..3).for_each(|node| new.kill(node));
+    joiners.into_iter().for_each(|node| new.restart(node));
+
+    for node in joiners {
+        new.wait_until_ready(node).await;
+    }
+    assert!(remaining(&new, joiners[0], "ten", "a").await < 10);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_under_load_includes_admitted_and_leased_tokens() {
     let old = start_three_nodes().await;
     // `quota` commits every check, while `held` is leased.

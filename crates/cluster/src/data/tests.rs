@@ -25,6 +25,13 @@ fn bootstrap_record(id: u128) -> BootstrapRecord {
 }
 
 #[test]
+fn a_start_that_fails_does_not_count_as_the_first() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()));
+    assert_eq!([(); 2].map(|()| open(dir.path()).begin_serving().unwrap()), [true, false]);
+}
+
+#[test]
 fn the_node_id_is_stable_and_the_boot_counter_increases() {
     let dir = tempfile::tempdir().unwrap();
     let (node, boot_counter) = {

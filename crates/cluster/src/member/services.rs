@@ -60,7 +60,7 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
         // Gossip's guess at a group's leader.
         hint: Arc::new(move |group| weak.upgrade()?.gossip.hint(group)),
     });
-    if inner.data.is_first_start() {
+    if inner.data.begin_serving()? {
         // Shard clocks must not jump to wall time, because a restore may have set them on purpose.
         router.clock_catch_up().disable();
     }
@@ -83,6 +83,7 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
     join::serve(&join_handler);
     coordinator.serve();
     let initial_map = bootstrap_record.as_ref().and_then(reconcile::first_map);
+    let member = Arc::downgrade(inner);
     let reconciler = Reconciler {
         me: inner.data.node(),
         data: Arc::clone(&inner.data),
@@ -96,7 +97,11 @@ pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> R
         stored_level: 0,
         decommissioned: inner.decommissioned.clone(),
         was_leaving: false,
-        known_addresses: BTreeMap::new(),
+        known_addresses: inner.data.peers()?.into_iter().collect(),
+        registered_addresses: None,
+        is_caught_up: Box::new(move || {
+            member.upgrade().is_some_and(|inner| inner.readiness.is_control_caught_up())
+        }),
         prefers_to_lead: BTreeMap::new(),
     };
     coordinator.run(&inner.stop);

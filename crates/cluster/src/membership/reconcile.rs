@@ -146,7 +146,6 @@ pub(crate) fn peer_addresses(control: &Control, me: NodeId) -> BTreeMap<NodeId, 
 }
 
 /// The reconciliation loop.
-#[derive(Debug)]
 pub(crate) struct Reconciler {
     pub(crate) me: NodeId,
     pub(crate) data: Arc<DataDir>,
@@ -167,6 +166,10 @@ pub(crate) struct Reconciler {
     pub(crate) was_leaving: bool,
     /// The addresses last given to the transport. A rediscovered address stays in use until the registered one changes.
     pub(crate) known_addresses: BTreeMap<NodeId, Arc<str>>,
+    /// The addresses in the control state of the previous pass.
+    pub(crate) registered_addresses: Option<BTreeMap<NodeId, Arc<str>>>,
+    /// Whether the control state has caught up since this node started.
+    pub(crate) is_caught_up: Box<dyn Fn() -> bool + Send + Sync>,
     /// The leadership preferences last given to the runner.
     pub(crate) prefers_to_lead: BTreeMap<GroupId, bool>,
 }
@@ -243,15 +246,31 @@ impl Reconciler {
         Ok(())
     }
 
+    /// After a restart the control state is that of a snapshot, and the stored addresses are newer. Without them, the voters
+    /// that have joined since could elect no leader. Until the state has caught up, only its changes are followed.
     async fn update_addresses(&mut self, control: &Control) {
-        let peer_addresses = peer_addresses(control, self.me);
+        let (mut peer_addresses, is_caught_up) = (peer_addresses(control, self.me), (self.is_caught_up)());
+        let previous = self
+            .registered_addresses
+            .replace(peer_addresses.clone())
+            .unwrap_or_else(|| peer_addresses.clone());
+        for (node, stored) in self.known_addresses.iter().filter(|_| !is_caught_up) {
+            if previous.get(node) == peer_addresses.get(node) {
+                peer_addresses.insert(*node, Arc::clone(stored));
+            }
+        }
+        // A restored node has none until it starts.
+        peer_addresses.retain(|_, address| !address.is_empty());
         let known: BTreeSet<NodeId> = self.transport.peers().into_iter().map(|(node, _)| node).collect();
         for (node, address) in &peer_addresses {
             if self.known_addresses.get(node) != Some(address) || !known.contains(node) {
                 self.transport.set_peer(*node, address);
             }
         }
-        for gone in known.iter().filter(|node| !peer_addresses.contains_key(node)) {
+        let is_gone = |node: &&NodeId| {
+            !peer_addresses.contains_key(node) && (is_caught_up || previous.contains_key(node))
+        };
+        for gone in known.iter().filter(is_gone) {
             self.transport.remove_peer(*gone);
         }
         if self.known_addresses != peer_addresses {
