@@ -19,6 +19,8 @@ use crate::{SLOT_LIFETIME, edge_lifetime};
 /// Bounds the log's size: its period is divided into this many intervals, and a spend is recorded at the end of its
 /// interval.
 const LOG_INTERVALS: u64 = 64;
+/// A full table is searched for room at most this often. A flood of new keys would otherwise scan it for each.
+const SWEEP_INTERVAL: Nanos = Nanos::from_secs(1);
 
 /// The limit that enforces a share locally.
 fn limit_for_share(limit: &Limit, share: Share) -> Option<Limit> {
@@ -59,6 +61,7 @@ pub struct Allowances {
     slot: Option<Slot>,
     keys: BTreeMap<Key, Allowance>,
     keys_max: usize,
+    next_sweep: BootTime,
 }
 
 /// A holder's share of one key's reserve.
@@ -95,7 +98,7 @@ impl Allowances {
     /// Starts without a slot. At `keys_max` keys, a new key gets no allowance until another key's has refilled.
     #[must_use]
     pub const fn new(keys_max: usize) -> Self {
-        Self { slot: None, keys: BTreeMap::new(), keys_max }
+        Self { slot: None, keys: BTreeMap::new(), keys_max, next_sweep: BootTime(0) }
     }
 
     /// Records a slot that was granted or renewed for a request sent at `sent`. A new slot's shares fill from `now`,
@@ -147,7 +150,10 @@ impl Allowances {
         let slot = self.slot.filter(|slot| now < slot.until && u32::from(slot.number) < edges)?;
         let (keys, keys_max) = (&mut self.keys, self.keys_max);
         if keys.len() >= keys_max && !keys.contains_key(&key) {
-            Self::make_room(keys, slot, now);
+            if now >= self.next_sweep {
+                self.next_sweep = BootTime(now.0.saturating_add(SWEEP_INTERVAL.0));
+                Self::make_room(keys, slot, now);
+            }
             if keys.len() >= keys_max {
                 return None;
             }

@@ -332,6 +332,10 @@ impl<L: Clone> Wallet<L> {
         let Some(entry) = self.keys.get_mut(&key) else { return };
         entry.forget_denial();
         entry.is_limit_outdated = true;
+        // The next check clears that mark, perhaps before a lease under the old limit arrives.
+        if let Some(in_flight) = &mut entry.in_flight {
+            in_flight.is_recalled = true;
+        }
         entry.count_demand_and_expire(&mut self.shared, now);
         entry.empty_cell(now);
         self.shared.totals.returned += entry.leases.return_to_owner(u64::MAX, now);

@@ -45,14 +45,20 @@ impl<U: Upstream> LeaseAuthority<U> {
             Some(Command::Acquire(acquire)) => acquire.demands.iter().map(|demand| demand.key).collect(),
             Some(Command::Lease(_) | Command::Refund(_) | Command::Reset(_)) | None => SmallVec::new(),
         };
+        // It may have waited since it was planned.
+        let is_outdated = proposal
+            .batch
+            .limits
+            .iter()
+            .any(|spec| self.is_of_replaced_rules(spec) && spec.limit.is_leasable());
         scopeguard::guard(self.rules.changes.load(Ordering::SeqCst), move |changes_before| {
-            if self.rules.changes.load(Ordering::SeqCst) != changes_before {
+            if is_outdated || self.rules.changes.load(Ordering::SeqCst) != changes_before {
                 keys.into_iter().for_each(|key| self.holder.limit_outdated(key));
             }
         })
     }
 
-    /// For a child's request. A child gets new rules after its broker, and returns its leases under the old ones.
+    /// Also true of a child's request for a while: a child gets new rules after its broker, and returns its leases under the old ones.
     pub(super) fn is_of_replaced_rules(&self, spec: &LimitSpec) -> bool {
         spec.version.0 < self.rules.version.load(Ordering::SeqCst)
     }

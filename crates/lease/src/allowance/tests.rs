@@ -110,6 +110,18 @@ fn at_the_bound_only_allowances_that_are_full_make_room() {
 }
 
 #[test]
+fn a_full_table_is_searched_for_room_once_a_second() {
+    let (limit, share) = (bucket(1_000, 1_000, Nanos::from_secs(1)), Share::each(800_000, 8));
+    let mut allowances = holding_slot_3();
+    let mut has_room = |low, after_ms: u64| {
+        let now = BootTime(secs(100).0 + after_ms * 1_000_000);
+        allowances.acquire(Key { high: 0, low }, &limit, share, SHARES, 1, now).is_some()
+    };
+    assert_eq!([0, 1, 2].map(|low| has_room(low, 0)), [true, true, false]);
+    assert_eq!([999, 1_000].map(|after_ms| has_room(2, after_ms)), [false, true]);
+}
+
+#[test]
 fn a_share_does_not_fill_while_its_slot_request_is_in_flight() {
     let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(800_000, 8));
     let mut allowances = Allowances::new(1);

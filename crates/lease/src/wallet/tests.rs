@@ -373,6 +373,24 @@ fn leases_outlive_a_change_of_rules_and_go_back_when_the_rule_is_gone() {
 }
 
 #[test]
+fn a_lease_that_is_in_flight_during_a_change_of_rules_goes_back() {
+    let mut holder = new_holder();
+    holder.queue_ten_checks(0);
+    let sent = holder.next_request(0);
+    holder.wallet.handle_rules_changed(|_, _| None, ms(1));
+    let _ticket = holder.queue_check(1, 2);
+
+    let lease = Some(LeaseId(1));
+    holder.deliver_reply(
+        sent.id,
+        &LeaseReply { lease, granted: 100, sync: 10, ..empty_reply() },
+        ROUND_TRIP_MS,
+    );
+
+    assert_eq!(holder.wallet.held(KEY, ms(ROUND_TRIP_MS)), 0);
+}
+
+#[test]
 fn a_gate_refuses_locally_and_asks_by_itself_when_it_opens() {
     let mut holder = new_holder();
     for _ in 0..20 {

@@ -35,11 +35,10 @@ impl RuleBook {
             };
             domain.options.change_times = match &old.options.change_times {
                 Some(times) if old.source == domain.source => Some(Arc::clone(times)),
-                Some(_) | None => ChangeTimes::between(
+                Some(_) | None => Some(Arc::new(ChangeTimes::between(
                     (old, previous.since, previous.version),
                     (domain, self.since, self.version),
-                )
-                .map(Arc::new),
+                ))),
             };
         }
     }
@@ -70,7 +69,7 @@ impl ChangeTimes {
     fn between(
         (old, old_since, old_version): (&Domain, Stamp, RulesVersion),
         (new, since, version): (&Domain, Stamp, RulesVersion),
-    ) -> Option<Self> {
+    ) -> Self {
         let known = old.options.change_times.as_deref();
         let first = known.map_or(old_since, |known| known.first);
         let old_rules: BTreeMap<_, _> = old.rules.iter().map(|rule| (&rule.name, rule)).collect();
@@ -93,12 +92,17 @@ impl ChangeTimes {
                 known.and_then(|known| known.reserve_versions.get(&rule.name)).unwrap_or(&old_version);
             (Arc::clone(&rule.name), if has_grown { version } else { *before })
         };
-        (by_counter.len() <= CHANGED_OVERRIDES_MAX).then(|| Self {
+        let (first, by_counter) = if by_counter.len() <= CHANGED_OVERRIDES_MAX {
+            (first, by_counter)
+        } else {
+            (since, PrehashedMap::default())
+        };
+        Self {
             first,
             by_rule: new.rules.iter().map(of_rule).collect(),
             by_counter,
             reserve_versions: new.rules.iter().map(reserve_version).collect(),
-        })
+        }
     }
 }
 
@@ -128,8 +132,8 @@ mod tests {
     use crate::check::Attribute;
     use crate::rules::parse;
 
-    /// When the limit of the address took effect, after rule sets with these limits and overridden values at the times 1, 2 and so on.
-    fn since(sets: &[(&str, &str)], address: &str) -> u64 {
+    /// The rules after sets with these limits and overridden values, at the times and versions 1, 2 and so on.
+    fn book_after(sets: &[(&str, &str)]) -> RuleBook {
         let mut book = RuleBook::default();
         for (time, (limit, values)) in (1..).zip(sets) {
             let text = format!(
@@ -142,6 +146,12 @@ mod tests {
             next.follow(&book);
             book = next;
         }
+        book
+    }
+
+    /// When the limit of the address took effect.
+    fn since(sets: &[(&str, &str)], address: &str) -> u64 {
+        let book = book_after(sets);
         let matched = book.matching("api", &[Attribute { name: "ip", value: address.as_bytes() }]).unwrap();
         book.since_of("api", &matched[0]).0
     }
@@ -152,6 +162,16 @@ mod tests {
             [("1/s", "10.0.0.1"), ("2/s", "10.0.0.1"), ("2/s", "10.0.0.2"), ("2/s", "10.0.0.2, 10.0.0.3")];
         let times = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"].map(|address| since(&sets, address));
         assert_eq!(times, [3, 3, 4, 2]);
+    }
+
+    #[test]
+    fn too_many_changed_overrides_move_all_times_but_empty_no_reserve() {
+        let many = (0..=CHANGED_OVERRIDES_MAX).map(|n| format!("u{n}")).collect::<Vec<_>>().join(", ");
+        let limit = "9000/s, on_unavailable: local";
+        let sets = [(limit, "a"), (limit, &*many)];
+        let book = book_after(&sets);
+        assert_eq!(book.reserve_version(&book.domains["api"].rules[0]), RulesVersion(1));
+        assert_eq!(["u0", "b"].map(|value| since(&sets, value)), [2, 2]);
     }
 
     #[test]
