@@ -1,6 +1,6 @@
 //! Sets, lists, removes and expires the overrides that are stored with a domain's rules.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
@@ -8,7 +8,6 @@ use leasehold_front::AdminError;
 use leasehold_limit::rules::{Domain, RuleError, StoredOverride, StoredOverrides};
 use leasehold_model::RulesVersion;
 use leasehold_wire::proto::leasehold::v1::{ListedOverride, RemoveOverrideRequest, SetOverrideRequest};
-use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::RuleStore;
@@ -152,15 +151,13 @@ fn addition(overrides: Vec<StoredOverride>) -> Arc<Edit> {
 
 /// An edit is made again if the reply to it is lost. This one must not go on to remove the override beneath.
 fn removal(target: StoredOverride) -> Arc<Edit> {
-    let last_result = Mutex::new(None);
+    let found = OnceLock::new();
     Arc::new(move |domain, stored| {
-        let mut last_result = last_result.lock();
-        if last_result.as_ref() != Some(&*stored) && !stored.remove(domain, &target) {
-            return Err(AdminError::NotFound(
-                "no override was set for this rule and these attributes".into(),
-            ));
-        }
-        *last_result = Some(stored.clone());
+        let newest = found.get().or_else(|| stored.newest(domain, &target)).cloned();
+        let missing =
+            || AdminError::NotFound("no override was set for this rule and these attributes".into());
+        let newest = newest.ok_or_else(missing)?;
+        stored.remove(found.get_or_init(|| newest));
         Ok(())
     })
 }
@@ -195,9 +192,12 @@ mod tests {
             StoredOverrides::of("\n#leasehold:overrides:1\n# r 9/s - - user=a\n# r blocked - 5 user=a\n");
         let plan = stored.iter().next().unwrap().clone();
         let remove = removal(plan.clone());
+        let other = StoredOverride::new("r".into(), [("user".into(), "b".into())].into(), "2/s".into());
 
-        (0..2).for_each(|_| remove(&domain, &mut stored).unwrap());
+        remove(&domain, &mut stored).unwrap();
+        stored.set(&domain, other.clone());
+        remove(&domain, &mut stored).unwrap();
 
-        assert_eq!(stored.iter().collect::<Vec<_>>(), [&plan]);
+        assert_eq!(stored.iter().collect::<Vec<_>>(), [&plan, &other]);
     }
 }

@@ -178,11 +178,10 @@ impl StoredOverrides {
     /// Adds an override, in place of any other for its counter. But one with other numbers that lasts longer stays, and applies
     /// again after it, unless it is a block.
     pub fn set(&mut self, domain: &Domain, new: StoredOverride) {
-        let is_same = new.has_same_counter(domain);
-        if self.0.iter().rfind(|one| is_same(one)) == Some(&new) {
+        if self.newest(domain, &new) == Some(&new) {
             return;
         }
-        let rule = new.rule_in(domain);
+        let (rule, is_same) = (new.rule_in(domain), new.has_same_counter(domain));
         let limit = |one: &StoredOverride| rule?.limit_with(&one.limit, one.burst).ok();
         let end = |one: &StoredOverride| one.expires_at_ms.unwrap_or(u64::MAX);
         let stays = |one: &StoredOverride| {
@@ -193,9 +192,16 @@ impl StoredOverrides {
         self.0.push(new.clone());
     }
 
-    /// Removes the newest override for the counter that `target` names, and returns whether there was one.
-    pub fn remove(&mut self, domain: &Domain, target: &StoredOverride) -> bool {
-        self.0.iter().rposition(target.has_same_counter(domain)).map(|index| self.0.remove(index)).is_some()
+    /// Removes exactly this override, if it is there.
+    pub fn remove(&mut self, target: &StoredOverride) {
+        self.0.retain(|one| one != target);
+    }
+
+    /// The newest override for the counter that `target` names.
+    #[must_use]
+    pub fn newest(&self, domain: &Domain, target: &StoredOverride) -> Option<&StoredOverride> {
+        let is_same = target.has_same_counter(domain);
+        self.0.iter().rfind(|one| is_same(one))
     }
 
     /// Removes those that have expired at this Unix time.
@@ -300,7 +306,7 @@ mod tests {
             [&first, &second, &second].into_iter().for_each(|one| stored.set(&domain(RULES), one.clone()));
             let (mut expired, mut removed) = (stored.clone(), stored.clone());
             expired.expire(5);
-            assert!(removed.remove(&domain(RULES), &second));
+            removed.remove(stored.newest(&domain(RULES), &second).unwrap());
             assert_eq!([&stored, &removed].map(in_force), [during, after], "{first:?}, {second:?}");
             assert!(expired == removed || second.expires_at_ms.is_none());
         }

@@ -218,5 +218,5 @@ fn the_spellings_of_a_captured_part_share_one_stored_override() {
     stored.set(domain, of("Acme", "blocked"));
     stored.set(domain, of("acme", "5/day"));
     assert_eq!(stored.iter().collect::<Vec<_>>(), [&of("acme", "5/day")]);
-    assert!(stored.remove(domain, &of("ACME", "")));
+    assert_eq!(stored.newest(domain, &of("ACME", "")), Some(&of("acme", "5/day")));
 }
