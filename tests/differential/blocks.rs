@@ -112,6 +112,17 @@ fn a_cost_that_fits_after_a_lower_override_has_a_retry_time() {
 }
 
 #[test]
+fn the_hits_of_a_request_count_once_for_its_retry_time() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 5/day"]));
+        world.set_override_for("a", "2/day", Some(60));
+        let call = Call { second: Some(("a", 3)), hits: &[Hits::OfRequest; 2], ..Call::check("a", 3) };
+        let retry = world.send(0, &call).await.retry_after();
+        assert!(matches!(retry, Some(RetryAfter::In(wait)) if wait.secs_ceil() == 61), "{retry:?}");
+    });
+}
+
+#[test]
 fn the_costs_of_two_counters_under_one_override_are_not_summed() {
     simulate(async {
         let world = World::new(1, 1, &rules(&["limit: 100/day"]));

@@ -72,6 +72,25 @@ fn a_new_user_gets_the_share_beside_any_other_requests() {
 }
 
 #[test]
+fn a_reserve_that_has_a_token_does_not_open_a_used_up_best_effort_limit() {
+    sweep(6, async |mut rng| {
+        let rule = "limit: 60/10min, on_unavailable: best_effort, max_overshoot: 0.5, edges: 6";
+        let (world, process) = (with_full_shares(1, &mut rng, &[rule]).await, rng.index(6));
+        assert!(world.send(process, &Call::check("a", 60)).await.is_allowed());
+        world.cluster.commit_ms.store(1_000_000, Relaxed);
+        world.cluster.cut.lock().extend((0..3).flat_map(|from| (0..3).map(move |to| (from, to))));
+
+        let mut admitted = 0;
+        for _ in 0..50 {
+            admitted += u32::from(world.send(process, &Call::check("a", 1).hurried()).await.is_allowed());
+            pause(50).await;
+        }
+
+        expect(admitted <= 5, (process, admitted))
+    });
+}
+
+#[test]
 fn only_a_reserve_that_has_grown_starts_empty() {
     sweep(40, async |mut rng| {
         let rule = |(n, share): (u64, &str)| {

@@ -191,6 +191,25 @@ fn a_reservation_that_is_retried_under_new_rules_can_be_settled() {
 }
 
 #[test]
+fn a_slot_that_is_retried_under_new_rules_is_the_same_slot() {
+    for (limits, slots_only) in [(&[5][..], false), (&[3, 3], false), (&[5], true)] {
+        simulate(async {
+            let rules = |limits: &[u64]| {
+                file(&(0..).zip(limits.iter().map(|n| format!("concurrency: {n}"))).collect())
+            };
+            let world = World::new(1, 1, &rules(&[3]));
+            let call = Call { id: Some(1), slots_only, ..Call::check("a", 1) };
+            let first = call.reserve(&world.processes[0]).await.expect("an answer").reservation;
+            world.set_rules(&rules(limits));
+
+            let again = call.reserve(&world.processes[4]).await.map(|reserved| reserved.reservation);
+
+            assert!(first.is_some() && again == Ok(first), "{limits:?}: {again:?}");
+        });
+    }
+}
+
+#[test]
 fn a_reused_id_is_refused_although_the_replaced_rules_would_need_no_counter() {
     for earlier in
         ["per: [path], limit: 5/day", "per: [user], limit: unlimited", "per: [user], limit: blocked"]

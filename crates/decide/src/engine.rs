@@ -123,7 +123,11 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
         options: CheckOptions<'a>,
     ) -> impl Future<Output = Result<Reserved, CheckError>> + Send + 'a {
         let attempt = move |rules, options| self.open_reservation(rules, request, options);
-        self.or_under_replaced_rules(request, options, attempt(None, options), move |rules, options| {
+        // A plan without a nonce takes no slot, and would seem not to need the owners. Each attempt computes its own.
+        let mut reserving = options;
+        reserving.reservation_nonce = Some(0);
+        self.or_under_replaced_rules(request, reserving, attempt(None, options), move |rules, mut options| {
+            options.reservation_nonce = None;
             attempt(Some(rules), options)
         })
     }

@@ -183,6 +183,23 @@ async fn a_limit_in_the_request_replaces_the_rules_and_has_its_own_counter() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shadow_rule_does_not_take_the_limit_in_the_request_from_the_enforced_ones() {
+    for enforced in ["limit: 10/day", "limit: 10/hour, post_paid: true"] {
+        let engine = engine(&format!(
+            "{{ domain: d, limits: [{{ name: r, per: [user], {enforced} }},
+            {{ name: trial, per: [user], limit: 1000/day, post_paid: true, shadow: true }}] }}"
+        ));
+        let mut request = request_with_cost(&[("user", "u")], 1);
+        request.descriptors[0].limit_override =
+            Limit::new(Algorithm::FixedWindow(Window::Epoch), 2, Nanos::from_secs(86_400)).ok();
+        for expected in [Verdict::Allowed, Verdict::Allowed, Verdict::OverLimit] {
+            let answer = engine.check(&request, None).await.expect("decided");
+            assert_eq!((answer.verdict, answer.matched().count()), (expected, 2), "{enforced}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_limit_in_the_request_does_not_lift_the_block_of_an_override() {
     for (rule, others) in [
         ("limit: 10/day", ""),

@@ -62,8 +62,14 @@ impl Planner<'_> {
         move |position, rule| {
             let key_in = |matches: &[Matched]| matches.iter().find(|one| Arc::ptr_eq(&one.rule, rule))?.key;
             let key = key_in(&matches[position]);
-            let sharing = descriptors.iter().zip(&matches).filter(|(_, matches)| key_in(matches) == key);
-            sharing.map(|(other, _)| other.cost).fold(0, u64::saturating_add)
+            let sharing = (0..descriptors.len()).filter(|&other| key_in(&matches[other]) == key);
+            let (once, each): (Vec<_>, Vec<_>) =
+                sharing.partition(|&other| self.options.hits(other) == Some(Hits::OfRequest));
+            once.first()
+                .into_iter()
+                .chain(&each)
+                .map(|&other| descriptors[other].cost)
+                .fold(0, u64::saturating_add)
         }
     }
 
@@ -350,6 +356,7 @@ fn is_blocked_by_override(matched: &Matched) -> bool {
 
 /// Turns a limit sent with a descriptor into an unnamed rule that replaces the domain's rules. Each period has separate
 /// counters. If post-paid rules match, they adopt its rate instead, so that reports and resets find the same counters.
+/// Shadow rules do so beside the enforced limit.
 ///
 /// Requires a known domain. Otherwise callers could create any number of tenants, each with its own key quota.
 fn overridden(
@@ -361,15 +368,20 @@ fn overridden(
 ) -> Vec<Matched> {
     let replaces_exact = matches.iter().any(|matched| matched.rule.is_exact());
     let mut post_paid: Vec<_> = matches.into_iter().filter(|matched| matched.rule.post_paid()).collect();
-    if !post_paid.is_empty() {
-        // If several post-paid rules match, the sent limit is meant for those with the same period.
-        let has_period = |matched: &Matched| matched.limit.period() == limit.period();
-        let any_has_period = post_paid.iter().any(has_period);
+    // If several post-paid rules match, the sent limit is meant for those with the same period.
+    let has_period = |matched: &Matched| matched.limit.period() == limit.period();
+    for shadow in [false, true] {
+        let any_has_period =
+            post_paid.iter().any(|matched| matched.rule.shadow == shadow && has_period(matched));
         // A blocked customer stays blocked.
-        let counted = post_paid.iter_mut().filter(|matched| matched.fixed(0).is_none());
+        let counted = post_paid
+            .iter_mut()
+            .filter(|matched| matched.rule.shadow == shadow && matched.fixed(0).is_none());
         for matched in counted.filter(|matched| !any_has_period || has_period(matched)) {
             matched.limit = Arc::new(matched.limit.with_rate_of(limit));
         }
+    }
+    if post_paid.iter().any(|matched| !matched.rule.shadow) {
         return post_paid;
     }
     let Some(domain) = book.domains.get(domain) else { return Vec::new() };
@@ -384,5 +396,6 @@ fn overridden(
     // Under `caller_limit`, its `lease: never` leaves write-behind on.
     let options = domain.override_options().with_caller_limit(!replaces_exact);
     let rule = Rule { options, ..domain.bare_rule(keys, Arc::clone(&limit)) };
-    vec![Matched { rule: Arc::new(rule), limit, escrow: None, key: Some(key.finish()) }]
+    post_paid.insert(0, Matched { rule: Arc::new(rule), limit, escrow: None, key: Some(key.finish()) });
+    post_paid
 }

@@ -104,8 +104,10 @@ impl Plan {
     pub(crate) fn record_reserve_decisions(&mut self, decisions: &[Option<Decision>]) {
         for (index, decision) in decisions.iter().enumerate().take(self.answer_positions.len()) {
             let answer = self.answer_mut(index);
+            // A reserve that was only previewed must not keep a `best_effort` counter from refusing.
             if let Some(decision) = decision
                 && answer.rule.has_reserve_or_overshoot()
+                && !(answer.rule.best_effort() && decision.allowed && decision.granted == 0)
             {
                 fall_back(answer, *decision);
             }
