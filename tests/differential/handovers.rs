@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use leasehold_decide::{Decider as _, Settlement, Usage};
+use leasehold_decide::{Decider as _, Hits, Settlement, Usage};
 
 use crate::world::{Call, World, pause, rules};
 use crate::{Rng, expect, ratelimit, sweep};
@@ -146,16 +146,18 @@ fn a_caller_that_can_wait_notices_nothing() {
 
 #[test]
 fn the_checks_that_it_delays_lock_no_legal_caller_out() {
-    sweep(60, async |mut rng| {
+    sweep(120, async |mut rng| {
+        let second = rng.pick(&["limit: 500/day", "limit: 500/day, post_paid: true"]);
         let text = rules(
-            &[&format!("limit: 20/s, burst: {}, block_for: 10m", rng.pick(&[2, 3, 5])), "limit: 500/day"]
+            &[&format!("limit: 20/s, burst: {}, block_for: 10m", rng.pick(&[2, 3, 5])), second]
                 [..=rng.index(2)],
         );
         let (world, process) = (World::new(1, rng.below(u64::MAX), &text), rng.index(6));
         let (start_ms, pause_ms) = (1_000 + rng.below(60), rng.pick(&[45, 90, 180]));
         let check = async |nth: u64| {
             pause(500 + 60 * nth).await;
-            world.send(process, &Call::check("a", 1).hurried()).await.is_allowed()
+            let call = Call { hits: &[Hits::OfDescriptor], ..Call::check("a", 1).hurried() };
+            world.send(process, &call).await.is_allowed()
         };
         let handover = async {
             pause(start_ms).await;

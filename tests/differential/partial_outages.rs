@@ -148,6 +148,25 @@ fn usage_that_envoy_sends_beside_a_check_outlasts_the_outage() {
 }
 
 #[test]
+fn a_refund_waits_for_the_usage_that_envoy_sent_beside_a_check() {
+    sweep(60, async |mut rng| {
+        let fields = ["limit: 1000/day, algorithm: fixed_window, post_paid: true", "limit: 1000/min"];
+        let (world, node) = (World::new(1, rng.below(u64::MAX), &rules(&fields)), 3);
+        world.cluster.cut.lock().extend([(0, 1), (1, 0)]);
+
+        world.send(node, &Call { hits: &[Hits::OfDescriptor], ..Call::check("a", 300).hurried() }).await;
+        pause(rng.below(300)).await;
+        let refund = Call { usage: Some((Usage::Refund, Some("r0"))), ..Call::check("a", 300).hurried() };
+        drop(refund.send(&world.processes[node]).await);
+        pause(2_000).await;
+        heal(&world).await;
+
+        let used = Call::check("a", 0).used(&world.processes[2]).await[0].0;
+        expect(used == 0, (world.cluster.node_of(world.shard("a")), used))
+    });
+}
+
+#[test]
 fn the_retry_of_a_check_that_took_the_last_token_is_not_refused() {
     sweep(60, async |mut rng| {
         let (world, process, user) = setup(&mut rng, "limit: 100/day");

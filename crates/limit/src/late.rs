@@ -58,11 +58,18 @@ pub fn is_sent_overdue<'a>(mut limits: impl Iterator<Item = &'a Limit> + Clone, 
 pub fn grace<'a>(limits: impl Iterator<Item = &'a Limit> + Clone) -> Duration {
     let is_extended = limits.clone().any(Limit::has_owner_region)
         && limits.clone().all(|limit| limit.operation() != Operation::Hold);
-    // Delayed checks arrive together. More than half a burst of them could lock a legal caller out.
+    let grace = if is_extended { GRACE_EXTENDED } else { GRACE };
+    lockout_grace(limits).map_or(grace, |shorter| shorter.min(grace))
+}
+
+/// The longest follow-up of a late check under `block_for`, even beside a report. Delayed checks arrive together, and more than
+/// half a burst of them could lock a legal caller out.
+pub fn lockout_grace<'a>(limits: impl Iterator<Item = &'a Limit>) -> Option<Duration> {
     limits
         .filter(|limit| limit.block_for().is_some() && limit.when_late() == WhenLate::Charge)
+        .filter(|limit| !limit.operation().is_report_or_refund())
         .map(|limit| Duration::from_nanos(limit.refill_time(limit.cap()).0 / 2))
-        .fold(if is_extended { GRACE_EXTENDED } else { GRACE }, Duration::min)
+        .min()
 }
 
 /// As [`is_short`], but allows for reservations and for owners in other regions.

@@ -16,13 +16,14 @@ mod round;
 mod scarcest;
 mod shapers;
 
+use std::slice;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures_util::future::{FutureExt as _, join, join_all};
-use leasehold_limit::late::GRACE;
+use leasehold_limit::late::{GRACE, lockout_grace};
 use leasehold_limit::{Decision, Operation, TokenRequest};
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Refusal, Reply};
 
 use super::request_id::{IdChosenBy, REUSED};
 use super::rollback::{Denial, ROLLBACK_TIMEOUT};
@@ -104,6 +105,8 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         {
             self.all_at_once().await
         } else {
+            let has_report = self.parts.iter().any(|part| has_report(&part.limits, &part.acquire));
+            let _open = has_report.then(|| self.router.open_reports(&self.parts));
             let bursts = self.join_bursts();
             if let Some(bursts) = &bursts
                 && let Some(first) = self.first_with_burst(bursts)
@@ -187,11 +190,14 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     }
 
     async fn reply(&self, part: &Part, call: &ShardCall<H>) -> Result<Reply, RequestError> {
+        let grace = lockout_grace(part.limits.iter().map(|spec| &spec.limit));
+        let ends_at = grace.map_or(Time(u64::MAX), |grace| self.deadline + grace);
         let mut reply = match self.check.and_then(|check| check.begin(part)) {
             // The caller may already have this refusal.
             Some(previewed) => Ok(Reply::Acquired(previewed)),
             None if late::rolls_back(&part.limits, &part.acquire) => call.reply(self.deadline).await,
-            None => call.reply_by(self.deadline, self.calls_end()).await,
+            None if self.router.host().now() > ends_at => Err(RequestError::Unreached),
+            None => call.reply_by(self.deadline, ends_at.min(self.calls_end())).await,
         };
         self.record(part, &reply);
         if self.is_uncharged_sidecar_check(part) {
@@ -217,7 +223,8 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         let calls: Vec<_> =
             self.parts.iter().map(|part| self.part_call(part, Operation::Bind, false)).collect();
         let replies = self.parts.iter().zip(&calls).map(|(part, call)| async move {
-            let _open = self.router.follow_reports(part, self.deadline).await;
+            let open = self.router.open_reports(slice::from_ref(part));
+            self.router.await_earlier_reports(part, &open, self.deadline).await;
             self.reply(part, call).await
         });
         let mut outcomes = Vec::with_capacity(calls.len());
@@ -296,6 +303,10 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                 });
             }
             if rolls_back {
+                // The request is proposed again without its new counters, and under other ids.
+                if matches!(failure, Ok(Reply::Refused(Refusal::KeysFull(_)))) {
+                    self.parts.iter_mut().for_each(Part::roll_back_reports_too);
+                }
                 Box::pin(self.router.roll_back(
                     self.parts.iter().zip(&passed).collect(),
                     None,

@@ -27,16 +27,16 @@ pub(crate) struct OpenReports {
     counters: BTreeSet<(Key, u64)>,
 }
 
-/// Keeps the reports of a part open until it is dropped.
-pub(super) struct OpenPart<'a> {
+/// Keeps a request's reports open until it is dropped.
+pub(super) struct OpenRequest<'a> {
     open: &'a Mutex<OpenReports>,
-    part: &'a Part,
+    keys: Vec<Key>,
     number: u64,
 }
 
-impl Drop for OpenPart<'_> {
+impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
-        for key in keys_of(self.part, Operation::Report) {
+        for &key in &self.keys {
             self.open.lock().counters.remove(&(key, self.number));
         }
     }
@@ -51,23 +51,26 @@ fn keys_of(part: &Part, operation: Operation) -> impl Iterator<Item = Key> {
 pub(crate) type RecentReports = [Option<Time>; 4];
 
 impl<H: Host> Router<H> {
+    /// Makes later refunds wait for the reports of these parts.
+    pub(super) fn open_reports(&self, parts: &[Part]) -> OpenRequest<'_> {
+        let keys: Vec<_> = parts.iter().flat_map(|part| keys_of(part, Operation::Report)).collect();
+        let open = &self.0.open_reports;
+        let OpenReports { arrivals, counters } = &mut *open.lock();
+        *arrivals += 1;
+        counters.extend(keys.iter().map(|&key| (key, *arrivals)));
+        OpenRequest { open, keys, number: *arrivals }
+    }
+
     /// Waits for the earlier reports of the counters that `part` refunds. Retries are not in order, and a refund that comes first
     /// finds nothing to credit.
-    pub(super) async fn follow_reports<'a>(&'a self, part: &'a Part, deadline: Time) -> OpenPart<'a> {
-        let open = &self.0.open_reports;
-        let own = {
-            let OpenReports { arrivals, counters } = &mut *open.lock();
-            *arrivals += 1;
-            counters.extend(keys_of(part, Operation::Report).map(|key| (key, *arrivals)));
-            OpenPart { open, part, number: *arrivals }
-        };
+    pub(super) async fn await_earlier_reports(&self, part: &Part, own: &OpenRequest<'_>, deadline: Time) {
+        let open = own.open;
         let has_earlier = |key| open.lock().counters.range((key, 0)..(key, own.number)).next().is_some();
         let mut pause = REFUND_POLL;
         while keys_of(part, Operation::Refund).any(has_earlier) && self.host().now() + pause < deadline {
             self.host().sleep_until(self.host().now() + pause).await;
             pause = (pause * 2).min(BUSY_WINDOW);
         }
-        own
     }
 
     /// Whether a batch that holds a report permit may wait for its leaders' next round of reports. A worker that reports in a

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_limit::late::WhenLate;
+use leasehold_limit::late::{WhenLate, lockout_grace};
 use leasehold_limit::{Algorithm, Decision, Limit, Operation};
 use leasehold_model::{Key, Nanos, ShardId, Stamp};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Demand, LimitSpec, RefundItem, is_pending, limit_index};
 use smallvec::SmallVec;
 
+use super::reports::REPORT_MAX;
 use crate::late;
 
 /// A limit with room for fewer requests than this is *scarce*: a burst can use it up.
@@ -39,6 +40,13 @@ impl Part {
         let limit = spec.map_or(u32::MAX, |spec| limit_index(&mut self.limits, spec));
         self.acquire.demands.push(Demand { limit, ..*demand });
         self.indexes_in_request.push(position);
+    }
+
+    /// Makes a rollback treat the part's reports as charges.
+    pub(super) fn roll_back_reports_too(&mut self) {
+        for spec in self.limits.iter_mut().filter(|spec| spec.limit.operation() == Operation::Report) {
+            spec.limit = spec.limit.clone().with_operation(Operation::Check);
+        }
     }
 
     /// Tells the parts of a request apart.
@@ -181,10 +189,16 @@ pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Sha
 }
 
 /// The counters that fail open and need a commit, if those that fail closed need none. They get their own part even on the
-/// same shard, so that a slow disk does not fail the check.
+/// same shard, so that a slow disk does not fail the check. So do reports beside a check that is followed up only briefly.
 pub(super) fn keys_sent_apart(limits: &[LimitSpec], acquire: &Acquire) -> Vec<Key> {
-    if acquire.remember_denial || !late::is_mixed(limits, acquire) {
+    if acquire.remember_denial {
         return Vec::new();
+    }
+    if !late::is_mixed(limits, acquire) {
+        let is_brief =
+            || lockout_grace(limits.iter().map(|spec| &spec.limit)).is_some_and(|grace| grace < REPORT_MAX);
+        let reports = acquire.demands.iter().filter(|demand| demand.operation(limits) == Operation::Report);
+        return reports.filter(|_| is_brief()).map(|demand| demand.key).collect();
     }
     let commits =
         |demand: &&Demand| demand.spec(limits).is_some_and(|spec| !spec.limit.fits_allowance(demand.ask.max));

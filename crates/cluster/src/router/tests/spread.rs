@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_limit::Algorithm;
+use leasehold_limit::{Algorithm, Operation};
 use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_shard::{Acquire, Bounds, Command, LimitSpec, Refusal, Reset, Settled};
 use tokio::task::JoinSet;
@@ -229,6 +229,25 @@ async fn a_shard_without_room_refuses_the_whole_request_and_a_retry_may_still_be
     let retried = ask(&nodes.router(2), request_id(1)).await;
     assert!(matches!(&retried, Reply::Acquired(acquired) if acquired.admitted), "{retried:?}");
     assert_eq!(remaining(&router, &first.1, first.0).await, 9);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_without_room_undoes_a_report_because_it_is_sent_again() {
+    let bounds = Bounds { keys_per_tenant_max: 1, ..Bounds::default() };
+    let nodes = TestCluster::with_bounds_and_clocks(4, bounds, |_, _| {}).await;
+    let router = nodes.router(1);
+    let (reported, new) = (key_on_shard(0, 1), key_on_shard(1, 1));
+    for key in [reported, key_on_shard(1, 2)] {
+        assert!(acquire(&router, one_token_per_counter(None, &[(key, hourly_limit(10))])).await.admitted);
+    }
+    let report =
+        LimitSpec { limit: hourly_limit(10).limit.with_operation(Operation::Report), ..hourly_limit(10) };
+
+    let batch = one_token_per_counter(None, &[(reported, report), (new, hourly_limit(100))]);
+    let replies = router.propose(batch, Instant::now() + TEST_TIMEOUT).await.unwrap();
+
+    assert!(matches!(replies[..], [Reply::Refused(Refusal::KeysFull(_))]), "{replies:?}");
+    assert_eq!(remaining(&nodes.router(2), &hourly_limit(10), reported).await, 9);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
