@@ -47,6 +47,19 @@ async fn assert_declared_answers(edge: &TestEdge) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sidecar_applies_the_failure_mode_before_its_listener_gives_up() {
+    let node = TestNode::start(RULES);
+    let mut edge = TestEdge::launch(
+        &[node.clients],
+        "intake: { request_timeout_ms: 2000 }\nwallet: { patience_ms: 9000 }",
+    );
+    edge.wait_until_ready();
+    node.process.pause();
+    let reply = post(&edge.http(), "open").await;
+    assert_eq!((reply.status.as_u16(), reply.header("x-leasehold-degraded")), (200, Some("true")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sidecar_starts_from_files_then_follows_a_node_then_restarts_from_its_cache() {
     let folder = tempfile::tempdir().unwrap();
     let (file, cache) = (folder.path().join("api.yaml"), folder.path().join("rules.cache"));

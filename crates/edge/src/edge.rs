@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_client::stream::{Address, StreamConfig};
 use leasehold_client::{AuthoritySettings, Counts, LeaseAuthority, NodeStream, SystemClock};
-use leasehold_decide::Decider as _;
+use leasehold_decide::{Decider as _, decision_budget};
 use leasehold_front::emulation::Backend;
 use leasehold_front::events::EventKind;
 use leasehold_front::{
@@ -137,8 +137,10 @@ impl Edge {
             (config.upstreams.clone(), config.region.clone(), config.name.clone());
         addresses.iter().for_each(warn_of_plaintext);
         let stream = NodeStream::open(StreamConfig { addresses, region, name, credentials });
-        let settings =
-            AuthoritySettings { patience: config.wallet.default_timeout(), wallet: config.wallet.settings() };
+        // The failure mode must answer before the listener gives up.
+        let timeout_max = decision_budget(Duration::from_millis(config.intake.request_timeout_ms));
+        let patience = config.wallet.default_timeout().min(timeout_max);
+        let settings = AuthoritySettings { patience, wallet: config.wallet.settings() };
         let authority =
             Arc::new(LeaseAuthority::start(Arc::new(stream.clone()), Arc::new(SystemClock), settings));
         let metrics = Arc::new(metrics(&authority));

@@ -31,7 +31,8 @@ const HTTP1_BUFFER_EXTRA_BYTES: usize = 64 * 1024;
 /// Headers of an HTTP/1 request that hyper accepts by default.
 const HYPER_HEADERS_MAX: usize = 100;
 /// HTTP/2 streams that a peer may open and reset before we have looked at them ("rapid reset"). Beyond: GOAWAY.
-const PENDING_RESET_STREAMS_MAX: usize = 200;
+/// A proxy resets the calls that time out while this process stalls, so it allows for half a second at 2,000 a second.
+const PENDING_RESET_STREAMS_MAX: usize = 1024;
 /// HTTP/2 streams that we reset because of a peer's errors. Beyond: GOAWAY.
 const LOCAL_ERROR_RESETS_MAX: usize = 1024;
 /// HTTP/2 flow control windows. They bound the request bytes that one connection can make the server buffer.

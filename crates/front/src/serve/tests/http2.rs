@@ -32,6 +32,18 @@ async fn the_server_says_how_many_streams_it_takes() {
 }
 
 #[tokio::test]
+async fn the_calls_that_a_proxy_cancels_during_a_stall_do_not_end_its_connection() {
+    let server = Server::start(ServerLimits::default()).await;
+    let (mut requests, _connection) = connect(&server).await;
+    assert_eq!(livez(&requests).await, 200);
+    for _ in 0..500 {
+        requests = requests.ready().await.unwrap();
+        requests.send_request(get_livez(), false).unwrap().1.send_reset(h2::Reason::CANCEL);
+    }
+    assert_eq!(livez(&requests).await, 200);
+}
+
+#[tokio::test]
 async fn a_peer_that_opens_and_resets_streams_in_a_row_is_cut() {
     let server = Server::start(ServerLimits::default()).await;
     let (mut requests, connection) = connect(&server).await;
@@ -40,7 +52,7 @@ async fn a_peer_that_opens_and_resets_streams_in_a_row_is_cut() {
         // Each stream is opened and given up before the server looks at it.
         while let Ok(ready) = requests.clone().ready().await {
             requests = ready;
-            for _ in 0..400 {
+            for _ in 0..3_000 {
                 let Ok((_, mut body)) = requests.send_request(get_livez(), false) else { break };
                 body.send_reset(h2::Reason::CANCEL);
             }
