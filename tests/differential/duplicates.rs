@@ -89,6 +89,23 @@ fn a_reservation_that_several_regions_made_is_settled_once() {
 }
 
 #[test]
+fn a_settlement_on_both_sides_of_a_partition_counts_once_after_the_reservation_has_expired() {
+    sweep(12, async |mut rng| {
+        let (world, limits) = partly_used(&mut rng, &["allow, reservation_ttl: 5s"]).await;
+        world.cluster.cut.lock().extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+
+        for process in &world.processes[..2] {
+            let id = with_id(100).reserve(process).await.expect("an answer").reservation.expect("admitted");
+            assert_eq!(process.settle(&id, Settlement::new(Some(30), &[]), None).await, Ok(true));
+        }
+        pause(10_000).await;
+
+        let usage = final_usage(&world).await;
+        expect(usage == [230], (limits, usage))
+    });
+}
+
+#[test]
 fn the_refund_of_a_refused_check_credits_nothing_in_another_region() {
     sweep(100, async |mut rng| {
         let (world, limits) = partly_used(&mut rng, &["allow", "deny"]).await;
