@@ -264,6 +264,11 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
         I: IntoIterator<Item = Entry<RaftTypes>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let _on_panic = scopeguard::guard(&self.stored_snapshot, |stored| {
+            if std::thread::panicking() {
+                stored.send_replace(StoredSnapshot::Failed("the state machine panicked".into()));
+            }
+        });
         let mut answers = Vec::new();
         let mut last = None;
         for entry in entries {

@@ -1,6 +1,6 @@
 //! Sets, lists, removes and expires the overrides that are stored with a domain's rules.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
@@ -8,6 +8,7 @@ use leasehold_front::AdminError;
 use leasehold_limit::rules::{Domain, RuleError, StoredOverride, StoredOverrides};
 use leasehold_model::RulesVersion;
 use leasehold_wire::proto::leasehold::v1::{ListedOverride, RemoveOverrideRequest, SetOverrideRequest};
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::RuleStore;
@@ -149,15 +150,20 @@ fn addition(overrides: Vec<StoredOverride>) -> Arc<Edit> {
     })
 }
 
-/// An edit is made again if the reply to it is lost. This one must not go on to remove the override beneath.
+/// An edit is made again if the reply to it is lost, and must not then remove the override beneath. It is also made again if it saw
+/// an outdated text, and then removes the override that is new to it.
 fn removal(target: StoredOverride) -> Arc<Edit> {
-    let found = OnceLock::new();
+    let last_run = Mutex::new(None::<(StoredOverrides, StoredOverride)>);
     Arc::new(move |domain, stored| {
-        let newest = found.get().or_else(|| stored.newest(domain, &target)).cloned();
+        let (mut last_run, newest) = (last_run.lock(), stored.newest(domain, &target));
+        let is_repeated = |(seen, _): &(StoredOverrides, _)| {
+            newest.is_none_or(|newest| seen.iter().any(|one| one == newest))
+        };
+        let found = last_run.take().filter(is_repeated).map(|(_, found)| found).or_else(|| newest.cloned());
         let missing =
             || AdminError::NotFound("no override was set for this rule and these attributes".into());
-        let newest = newest.ok_or_else(missing)?;
-        stored.remove(found.get_or_init(|| newest));
+        let (_, found) = last_run.insert((stored.clone(), found.ok_or_else(missing)?));
+        stored.remove(found);
         Ok(())
     })
 }
@@ -199,5 +205,19 @@ mod tests {
         remove(&domain, &mut stored).unwrap();
 
         assert_eq!(stored.iter().collect::<Vec<_>>(), [&plan, &other]);
+    }
+
+    #[test]
+    fn a_removal_that_first_saw_an_outdated_text_removes_the_newest_override() {
+        let rules = "{ domain: api, limits: [{ name: r, per: [user], limit: 1/s }] }";
+        let domain = parse("rules", rules, &KeySecret::new([0; 16])).unwrap();
+        let outdated = "\n#leasehold:overrides:1\n# r 9/s - - user=a\n";
+        let mut stored = StoredOverrides::of(&format!("{outdated}# r blocked - 5 user=a\n"));
+        let remove = removal(stored.iter().next().unwrap().clone());
+
+        remove(&domain, &mut StoredOverrides::of(outdated)).unwrap();
+        remove(&domain, &mut stored).unwrap();
+
+        assert_eq!(stored, StoredOverrides::of(outdated));
     }
 }

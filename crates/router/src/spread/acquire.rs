@@ -303,8 +303,10 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                 });
             }
             if rolls_back {
-                // The request is proposed again without its new counters, and under other ids.
-                if matches!(failure, Ok(Reply::Refused(Refusal::KeysFull(_)))) {
+                // A caller that still waits proposes it again without its new counters, and under other ids.
+                if matches!(failure, Ok(Reply::Refused(Refusal::KeysFull(_))))
+                    && self.router.host().now() < self.deadline
+                {
                     self.parts.iter_mut().for_each(Part::roll_back_reports_too);
                 }
                 Box::pin(self.router.roll_back(
