@@ -20,6 +20,7 @@ mod handovers;
 mod late;
 mod late_owners;
 mod legal;
+mod lockouts;
 mod mixed_costs;
 mod mixed_modes;
 mod neighbours;
