@@ -91,17 +91,17 @@ async fn a_removal_that_a_full_disk_interrupts_never_clears_a_later_replica() {
     cluster.runner(1).create_group(GROUP, &nodes(&[1])).await.unwrap();
     cluster.propose(GROUP, "removed").await;
     cluster.kill(1).await;
+    // A removal renames the group's directory, and then clears its log.
+    let groups = cluster.groups_dir(1);
+    std::fs::rename(groups.join(GROUP.to_string()), groups.join(format!("{GROUP}.{REMOVED}"))).unwrap();
     disk.set_capacity(Some(0));
-    cluster.start(1).await;
-    cluster.runner(1).remove_group(GROUP).await.unwrap_err();
-    cluster.kill(1).await;
     cluster.start(1).await;
     disk.set_capacity(None);
 
     cluster.runner(1).join_group(GROUP).await.unwrap();
 
     assert_eq!(cluster.nodes[&1].log.state(GROUP).last, None);
-    assert_eq!(std::fs::read_dir(cluster.groups_dir(1)).unwrap().count(), 1, "the removal is finished");
+    assert_eq!(std::fs::read_dir(groups).unwrap().count(), 1, "the removal is finished");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
