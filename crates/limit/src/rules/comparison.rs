@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use regex::bytes::RegexBuilder;
+use regex::bytes::{Regex, RegexBuilder};
 
 use super::error::{Report, quoted};
 use super::fields::{Fields, collect_all_or_none, expect_list, expect_text};
@@ -64,6 +64,10 @@ impl ComparisonReader<'_> {
         // In other attributes, such as a framework's route template, braces are literal.
         let parameters = normalization.as_url_path
             && given.split('/').any(|segment| parameter(segment.as_bytes()).is_some());
+        if parameters && !is_path(given) {
+            let message = format!("{} probably never matches: its braces are literal", quoted(given));
+            report.warn(node.at, path, message, "write a path without a query, or a regex".into());
+        }
         Some(match prefix {
             _ if is_path(given) && (inner_star || parameters) => Matcher::Route(Route::new(given)),
             _ if inner_star => Matcher::Wildcard(Wildcard::new(given)),
@@ -93,7 +97,10 @@ impl ComparisonReader<'_> {
             }
             "cidr" => Pattern::Cidr(each(node, path, report, read_network)?),
             "route" => return read_route(fields.get_level_4_field(name, report)?, path, report),
-            "regex" => return self.read_regex(fields.get_level_4_field(name, report)?, path, report),
+            "regex" => {
+                let regex = self.read_regex(fields.get_level_4_field(name, report)?, path, report)?;
+                return Some(Matcher::Regex(self.ignoring_case_if_lowercased(regex)));
+            }
             _ => {
                 report.add(node.at, path, "a double negation", "write the condition under when, without not");
                 return None;
@@ -102,11 +109,22 @@ impl ComparisonReader<'_> {
         Some(Matcher::Plain(pattern))
     }
 
-    fn read_regex(&self, node: &Node, path: &str, report: &mut Report<'_>) -> Option<Matcher> {
+    fn ignoring_case_if_lowercased(&self, regex: Arc<Regex>) -> Arc<Regex> {
+        let text = regex.as_str();
+        if !self.context.normalizers.steps(self.attribute).lowercase || text == text.to_ascii_lowercase() {
+            return regex;
+        }
+        let build = || RegexBuilder::new(text).unicode(false).case_insensitive(true).build();
+        let mut compiled = self.context.case_insensitive_regexes.borrow_mut();
+        let entry = compiled.entry(text.to_owned());
+        Arc::clone(entry.or_insert_with(|| build().map_or_else(|_| Arc::clone(&regex), Arc::new)))
+    }
+
+    fn read_regex(&self, node: &Node, path: &str, report: &mut Report<'_>) -> Option<Arc<Regex>> {
         let given = expect_text(node, path, "a regular expression such as '^/users/[0-9]+$'", report)?;
         let mut compiled = self.context.regexes.borrow_mut();
         if let Some(regex) = compiled.get(given) {
-            return Some(Matcher::Regex(Arc::clone(regex)));
+            return Some(Arc::clone(regex));
         }
         if compiled.len() >= REGEXES_MAX {
             let message = format!("more than {REGEXES_MAX} regular expressions");
@@ -133,7 +151,7 @@ impl ComparisonReader<'_> {
         });
         let regex = Arc::new(built.ok()?);
         compiled.insert(given.to_owned(), Arc::clone(&regex));
-        Some(Matcher::Regex(regex))
+        Some(regex)
     }
 }
 

@@ -41,7 +41,27 @@ impl Conditions {
             collect_all_or_none(entries.iter().map(|entry| conditions.add(entry, &path, context, report)))?;
         }
         conditions.exemptions.extend(unless?);
+        conditions.warn_of_captured_names(rule, report);
         Some(conditions)
+    }
+
+    fn warn_of_captured_names(&self, rule: &Fields<'_>, report: &mut Report<'_>) {
+        for field in ["when", "unless"] {
+            for node in rule.get(field).map(one_or_many).unwrap_or_default() {
+                let Value::Map(entries) = &node.value else { continue };
+                for Entry { key, at, .. } in entries {
+                    let captures = |one: &&Predicate| *one.attribute != **key && one.captures(key);
+                    let Some(source) = self.predicates.iter().find(captures) else { continue };
+                    let message =
+                        "probably never holds: conditions see attributes, not captured parts".into();
+                    let fix = format!(
+                        "put the value into a condition on {}, or write an override",
+                        source.attribute
+                    );
+                    report.warn(*at, &field_path(&rule.path(field), key), message, fix);
+                }
+            }
+        }
     }
 
     fn add(
@@ -116,5 +136,6 @@ fn predicate(
         attribute: entry.key.as_str().into(),
         matcher,
         written: value.to_string().into(),
+        is_path: context.normalizers.steps(&entry.key).as_url_path,
     })
 }

@@ -172,6 +172,7 @@ fn read_context<'n>(root: &Fields<'n>, report: &mut Report<'_>) -> FileContext<'
         failure_mode: failure_mode.unwrap_or_default(),
         exemptions: Vec::new(),
         regexes: RefCell::default(),
+        case_insensitive_regexes: RefCell::default(),
     };
     context.exemptions = read_unless(root, &context, report).unwrap_or_default();
     context

@@ -115,6 +115,15 @@ impl Normalizers {
         per.iter().zip(values).map(|(dimension, value)| normalize(dimension, value)).collect()
     }
 
+    /// The normal form of `value` as browsers and proxies send it: a path escaped, and a host in lower case.
+    pub(super) fn as_sent(&self, name: &str, value: &[u8]) -> Vec<u8> {
+        let steps = self.steps(name);
+        if steps.as_url_path && value.starts_with(b"/") {
+            return steps.apply(&path::encode(value)).into_owned();
+        }
+        if name == "host" { value.to_ascii_lowercase() } else { value.to_vec() }
+    }
+
     /// The normal form of the part `name` of the attribute `source`. A regular expression may match that only as it was sent.
     pub(super) fn normalize_captured<'v>(&self, source: &str, name: &str, part: &'v [u8]) -> Cow<'v, [u8]> {
         let [source, own] = [source, name].map(|name| self.configured_steps(name).unwrap_or_default());

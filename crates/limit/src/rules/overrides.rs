@@ -46,11 +46,11 @@ enum Setting {
     Restriction(Restriction),
 }
 
-/// An override from the API wins over those in the file.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// An override from the API wins over those in the file, and over older ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     File,
-    Api,
+    Api { position: usize },
 }
 
 /// The overrides of all rules, collected during parsing.
@@ -109,7 +109,7 @@ pub(super) fn read(
             break;
         }
     }
-    for stored in StoredOverrides::of(source).iter() {
+    for (position, stored) in StoredOverrides::of(source).iter().enumerate() {
         if let Some(target) = targets.get_mut(&*stored.rule)
             && let Some(values) = stored.values(&target.parsed.per, normalizers)
             && let Ok(limit) = target.parsed.limit_fields.limit_with(&stored.limit, stored.burst)
@@ -117,13 +117,15 @@ pub(super) fn read(
             let counted = normalizers.counted_as(&target.parsed.when.predicates, &target.parsed.per, &values);
             let counted: Vec<_> = counted.iter().map(|value| Some(&**value)).collect();
             let exact = collected.exact.by_key.get(&target.keys.key(counted.iter().copied()));
-            let earlier = exact.map(Arc::as_ref).or_else(|| target.networks.find(&target.keys, &counted));
+            let earlier = exact
+                .map(Arc::as_ref)
+                .or_else(|| Some(target.networks.find(&target.keys, &counted)?.override_limit));
             // An override from the API keeps the `billing_day` and `block_for` of one in the file.
             let limit = earlier.into_iter().fold(limit, |limit, shared| limit.with_timing_of(&shared.limit));
             let next = earlier.map_or(&target.parsed.limit, |shared| &shared.limit);
             let restriction = stored.expires_at_ms.and_then(|end_ms| Restriction::new(&limit, next, end_ms));
             let setting = restriction.map_or(Setting::RateOrCapacity(limit), Setting::Restriction);
-            target.add(&values, setting, Origin::Api, &mut collected, normalizers);
+            target.add(&values, setting, Origin::Api { position }, &mut collected, normalizers);
         }
     }
     collected.exact
@@ -170,17 +172,19 @@ impl RuleWithOverrides {
             // A part that a condition can capture may also be sent as an attribute.
             let form = |predicates| normalizers.counted_as(predicates, per, values);
             let mut forms = vec![form(&[])];
+            let as_sent =
+                per.iter().zip(&forms[0]).map(|(one, value)| normalizers.as_sent(&one.attribute, value));
+            forms.push(as_sent.collect());
             forms.extend(has_captures.then(|| form(predicates)));
             forms.dedup();
             for normal in &forms {
                 let normal: Vec<_> = normal.iter().map(|value| Some(&**value)).collect();
                 // Of two spellings of one value, the normal one wins, or else the first.
                 let normal_key = self.keys.key(normal.iter().copied());
-                if normal_key == key || origin == Origin::Api || !exact.by_key.contains_key(&normal_key) {
+                if normal_key == key || origin != Origin::File || !exact.by_key.contains_key(&normal_key) {
                     exact.by_key.insert(normal_key, Arc::clone(shared));
                 }
-                let takes_precedence = origin == Origin::Api;
-                self.networks.insert(&self.keys, &normal, shared, takes_precedence);
+                self.networks.insert(&self.keys, &normal, shared, origin);
             }
         }
         is_new

@@ -77,6 +77,11 @@ pub(super) fn decode_segments(path: &[u8]) -> Vec<u8> {
     decode(path, |byte| !b"%/?#".contains(&byte))
 }
 
+/// Undoes [`encode`].
+pub(super) fn decode_text(path: &[u8]) -> Vec<u8> {
+    decode(path, |byte| !byte.is_ascii_graphic())
+}
+
 fn without_parameters(path: &[u8]) -> Vec<u8> {
     let segments =
         path.split(|byte| *byte == b'/').filter_map(|segment| segment.split(|byte| *byte == b';').next());
@@ -101,7 +106,8 @@ const fn is_unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
 }
 
-fn encode(path: &[u8]) -> Vec<u8> {
+/// Escapes spaces, control and non-ASCII bytes, as browsers do.
+pub(super) fn encode(path: &[u8]) -> Vec<u8> {
     let digit = |nibble: u8| b"0123456789ABCDEF"[usize::from(nibble)];
     let mut encoded = Vec::with_capacity(path.len());
     for &byte in path {

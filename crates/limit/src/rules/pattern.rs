@@ -9,9 +9,9 @@ use ipnet::IpNet;
 use regex::bytes::Regex;
 
 use super::normalize::{NormalizeSteps, NormalizedAttributes, values_named};
+use super::path;
 use super::route::{Route, Wildcard};
 use crate::address::parse_network;
-use crate::check::Attribute;
 
 /// What a value must look like.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +67,8 @@ pub struct Predicate {
     pub(super) attribute: Box<str>,
     pub(super) matcher: Matcher,
     pub(super) written: Box<str>,
+    /// Whether the attribute is normalized as a URL path.
+    pub(super) is_path: bool,
 }
 
 impl Predicate {
@@ -109,12 +111,11 @@ impl Predicate {
     /// Whether it holds for the normalized value, and for all `destinations`: the paths to which different servers may
     /// route an ambiguous path such as `/a%2F../b`.
     pub(super) fn exempts(&self, values: NormalizedAttributes<'_>) -> bool {
-        self.holds(values.normal)
-            && values_named(values.destinations, &self.attribute).all(|path| self.matcher.matches(path))
-    }
-
-    fn holds(&self, attributes: &[Attribute<'_>]) -> bool {
-        values_named(attributes, &self.attribute).any(|value| self.matcher.matches(value))
+        let exempts = |value: &[u8]| {
+            if self.is_path { self.matcher.exempts_path(value) } else { self.matcher.matches(value) }
+        };
+        values_named(values.normal, &self.attribute).any(exempts)
+            && values_named(values.destinations, &self.attribute).all(exempts)
     }
 }
 
@@ -154,6 +155,35 @@ impl Matcher {
             Self::Regex(regex) => regex.is_match(value),
             Self::AnyOf(matchers) => matchers.iter().any(|matcher| matcher.matches(value)),
         }
+    }
+
+    /// As [`Self::matches`], but browsers' escapes do not matter, and a query cannot stand in for the path.
+    fn exempts_path(&self, target: &[u8]) -> bool {
+        if let Self::AnyOf(matchers) = self {
+            return matchers.iter().any(|matcher| matcher.exempts_path(target));
+        }
+        let matches = |value: &[u8]| {
+            self.matches(value) || (value.contains(&b'%') && self.matches(&path::decode_text(value)))
+        };
+        matches(target) && {
+            let (path, query) = path::split_query(target);
+            query.is_empty() || matches(path) || !self.is_about_path()
+        }
+    }
+
+    /// Whether it could match a query, but has a slash or a fixed end and none of a query's signs.
+    fn is_about_path(&self) -> bool {
+        let (text, has_fixed_end, has_question_mark) = match self {
+            Self::Wildcard(Wildcard(text)) => (&**text, !text.ends_with(b"*"), text.contains(&b'?')),
+            Self::Regex(regex) => {
+                let text = regex.as_str();
+                (text.as_bytes(), text.contains('$'), text.contains("\\?") || text.contains("[?"))
+            }
+            Self::Plain(_) | Self::Route(_) | Self::AnyOf(_) => return false,
+        };
+        (has_fixed_end || text.contains(&b'/'))
+            && !has_question_mark
+            && !text.iter().any(|byte| b"=&".contains(byte))
     }
 
     /// Whether it has a route parameter or a group of this name.

@@ -83,6 +83,7 @@ pub(super) struct FileContext<'n> {
     pub(super) exemptions: Vec<Exemption>,
     /// By their text, so that each is compiled once.
     pub(super) regexes: RefCell<BTreeMap<String, Arc<Regex>>>,
+    pub(super) case_insensitive_regexes: RefCell<BTreeMap<String, Arc<Regex>>>,
 }
 
 /// A validated rule, before its domain and overrides are attached.

@@ -252,6 +252,20 @@ mod tests {
     }
 
     #[test]
+    fn the_newest_override_of_an_ipv6_address_applies_to_its_network() {
+        for in_file in ["2001:db8::7", "2001:db8::/64", "2001:db8::/48"] {
+            let mut stored = StoredOverrides::default();
+            for (n, set) in (3..).zip(["2001:db8::9", "2001:db8::a", "2001:db8::/64", "2001:db8::8"]) {
+                stored.0.push(StoredOverride { limit: format!("{n}/s"), ..nine_per_second(set) });
+                let rules = RULES.replace("10.0.0.0/8", &format!("'{in_file}'"));
+                let client = [Attribute { name: "user", value: b"2001:db8::/64" }];
+                let matched = Rule::matched(&domain(&stored.append_to(&rules).unwrap()).rules[0], &client);
+                assert_eq!(matched.unwrap().limit.n(), n, "{set} after {in_file}");
+            }
+        }
+    }
+
+    #[test]
     fn it_keeps_the_billing_day_and_lockout_of_a_network_in_the_file() {
         let rules = "{ domain: api, limits: [{ name: r, per: [user], limit: 5/month, algorithm: fixed_window, block_for: 1h }],
             overrides: [{ limit: r, values: [10.0.0.0/8], set: { billing_day: 20, block_for: 3s } }] }";

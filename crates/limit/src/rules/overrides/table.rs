@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use leasehold_model::Key;
 use leasehold_model::hash::PrehashedMap;
 
+use super::Origin;
 use crate::rules::pattern::{supernet, value_as_network};
 use crate::rules::{Escrow, Restriction};
 use crate::{Limit, RuleKeys};
@@ -58,6 +59,14 @@ struct Networks {
 struct Entry {
     other_addresses: Vec<IpNet>,
     override_limit: Arc<OverrideLimit>,
+    origin: Origin,
+}
+
+/// An override that was found by address.
+pub(super) struct Found<'a> {
+    pub(super) override_limit: &'a OverrideLimit,
+    /// It was set through the API for an address inside the client's network, after any for that network itself.
+    replaces_exact: bool,
 }
 
 impl ExactOverrides {
@@ -78,7 +87,7 @@ impl ExactOverrides {
 }
 
 impl ByNetwork {
-    pub(super) fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>]) -> Option<&OverrideLimit> {
+    pub(super) fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>]) -> Option<Found<'_>> {
         self.0.iter().find_map(|(positions, networks)| networks.find(keys, values, positions))
     }
 
@@ -88,7 +97,7 @@ impl ByNetwork {
         keys: &RuleKeys,
         values: &[Option<&[u8]>],
         override_limit: &Arc<OverrideLimit>,
-        goes_first: bool,
+        origin: Origin,
     ) {
         let addresses = values
             .iter()
@@ -101,8 +110,12 @@ impl ByNetwork {
         networks.prefix_lengths.insert(Reverse(first.prefix_len()));
         let entries = networks.entries.entry(network_key).or_default();
         entries.insert(
-            if goes_first { 0 } else { entries.len() },
-            Entry { other_addresses: other_addresses.to_vec(), override_limit: Arc::clone(override_limit) },
+            if origin == Origin::File { entries.len() } else { 0 },
+            Entry {
+                other_addresses: other_addresses.to_vec(),
+                override_limit: Arc::clone(override_limit),
+                origin,
+            },
         );
         if first.addr().is_ipv6() {
             networks.v6.insert(network_key);
@@ -159,28 +172,33 @@ impl OverrideTable {
         key: Key,
         values: &[Option<&[u8]>],
     ) -> Option<&OverrideLimit> {
-        if let Some(override_limit) = self.exact.by_key.get(&key) {
-            return Some(override_limit);
-        }
-        self.networks.as_ref()?.find(keys, values)
+        let exact = self.exact.by_key.get(&key).map(Arc::as_ref);
+        let found = self.networks.as_ref().and_then(|networks| networks.find(keys, values));
+        found
+            .filter(|found| exact.is_none() || found.replaces_exact)
+            .map(|found| found.override_limit)
+            .or(exact)
     }
 }
 
 impl Networks {
-    fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>], positions: &[usize]) -> Option<&OverrideLimit> {
+    fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>], positions: &[usize]) -> Option<Found<'_>> {
         let address = |at: usize| value_as_network((*values.get(at)?)?);
         let (client, others) = (address(positions[0])?.trunc(), other_values(keys, values, positions));
         let inside = self.v6.range((others, client)..).copied();
         let inside = inside.take_while(|(key, listed)| *key == others && client.contains(listed));
         let around =
             self.prefix_lengths.iter().filter_map(|length| Some((others, supernet(client, length.0)?)));
-        let mut entries =
-            inside.chain(around).filter_map(|network_key| self.entries.get(&network_key)).flatten();
-        let found = entries.find(|entry| {
+        let has_other_addresses = |entry: &&Entry| {
             let mut other_addresses = entry.other_addresses.iter().zip(&positions[1..]);
             other_addresses.all(|(listed, at)| address(*at).is_some_and(|sent| listed.contains(&sent)))
-        });
-        found.map(|entry| &*entry.override_limit)
+        };
+        let first_of =
+            |key: NetworkKey| Some((key.1, self.entries.get(&key)?.iter().find(has_other_addresses)?));
+        let newest = inside.filter_map(first_of).min_by_key(|(_, entry)| Reverse(entry.origin));
+        let (listed, entry) = newest.or_else(|| around.into_iter().find_map(first_of))?;
+        let replaces_exact = entry.origin != Origin::File && listed.prefix_len() > client.prefix_len();
+        Some(Found { override_limit: &entry.override_limit, replaces_exact })
     }
 }
 

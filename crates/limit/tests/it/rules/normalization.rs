@@ -93,6 +93,64 @@ fn a_spelling_cannot_claim_an_exemption() {
 }
 
 #[test]
+fn a_query_claims_only_an_exemption_that_is_about_queries() {
+    for (exemption, exempt, limited) in [
+        ("'*.css'", "/a.css", "/login?x=.css"),
+        ("['/health', '*/static/*']", "/a/static/b?v=1", "/login?x=/static/"),
+        (r"{ regex: '\.(css|js)$' }", "/a.js", "/login#.js"),
+        ("'*utm_source*'", "/login?utm_source=a", "/login?a"),
+        ("'*debug=1'", "/login?debug=1", "/login?debug=10"),
+        (r"{ regex: '^/a\?b$' }", "/a?b", "/a"),
+    ] {
+        for fields in
+            [format!("unless: {{ path: {exemption} }}"), format!("when: {{ path: {{ not: {exemption} }} }}")]
+        {
+            let matched = [exempt, limited].map(|path| names(&one(&fields), &[("path", path)]));
+            assert_eq!(matched, ["", "a 1/s"], "{fields}");
+        }
+    }
+}
+
+#[test]
+fn exemptions_and_overrides_find_a_value_as_browsers_send_it() {
+    let book = one("unless: { path: ['/café/*', '/my files/{name}'] }");
+    for path in ["/café/x", "/caf%C3%A9/x", "/caf%c3%a9/x", "/my%20files/x"] {
+        assert_eq!(names(&book, &[("path", path)]), "", "{path}");
+    }
+    assert_eq!(names(&book, &[("path", "/caf%C3%A9/..%2Flogin")]), "a 1/s");
+    for (name, written, sent) in [("path", "/café", "/caf%C3%A9"), ("host", "Shop.Example", "shop.example")]
+    {
+        let overrides = format!("overrides: [{{ limit: a, values: [{written}], set: {{ limit: 9/s }} }}]");
+        let book = with(&overrides, &format!("per: [{name}]"));
+        assert_eq!([written, sent].map(|value| names(&book, &[(name, value)])), ["a 9/s"; 2]);
+    }
+}
+
+#[test]
+fn lowercase_makes_a_regular_expression_ignore_case() {
+    for (field, matching, other) in [("when", "a 1/s", ""), ("unless", "", "a 1/s")] {
+        let book =
+            with("normalize: { agent: lowercase }", &format!(r"{field}: {{ agent: {{ regex: 'Bot/\D' }} }}"));
+        let matched = ["Bot/x", "BOT/x", "bot/1"].map(|agent| names(&book, &[("agent", agent)]));
+        assert_eq!(matched, [matching, matching, other], "{field}");
+    }
+}
+
+#[test]
+fn conditions_that_expect_a_capture_are_warned_of() {
+    for (fields, warning) in [
+        ("when: { path: '/orgs/{org}' }, unless: { org: acme }", "not captured parts"),
+        ("when: { path: '/orgs/{org}', org: acme }", "not captured parts"),
+        ("when: { url: 'https://a.example/users/{id}' }", "braces are literal"),
+        ("when: { path: '/users/{id}?x=1' }", "braces are literal"),
+    ] {
+        let warnings = format!("{:?}", one(fields).domains["api"].warnings());
+        assert!(warnings.contains(warning), "{fields}: {warnings}");
+    }
+    assert!(one("when: { path: '/files/{path}' }, unless: { org: a }").domains["api"].warnings().is_empty());
+}
+
+#[test]
 fn listed_steps_apply_to_requests_and_conditions() {
     let book = with(
         "normalize: { path: [lowercase, strip_query, strip_trailing_slash, trim] }",
