@@ -313,15 +313,16 @@ fn ignores_leases(limits: &[LimitSpec], command: &Command) -> bool {
     }
 }
 
-/// The units that a command gave back, by counter, with its limit if the command names it.
+/// The most units that a command gave back, by counter, with its limit if the command names it.
 fn refunds<'a>(
     limits: &'a [LimitSpec],
     command: &Command,
     reply: &Reply,
 ) -> Vec<(Key, u64, Option<&'a LimitSpec>)> {
     match (command, reply) {
-        (Command::Refund(refund), Reply::Refunded(units)) => {
-            refund.items.iter().zip(units).map(|(item, &units)| (item.key, units, None)).collect()
+        // A bucket's reply is rounded down, and so 0 for one token of which a little has refilled.
+        (Command::Refund(refund), Reply::Refunded(_)) => {
+            refund.items.iter().map(|item| (item.key, item.cost, None)).collect()
         }
         (Command::Acquire(acquire), Reply::Acquired(_)) => {
             let refunds = acquire.demands.iter().filter(|demand| {

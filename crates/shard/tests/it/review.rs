@@ -96,6 +96,13 @@ fn a_request_id_is_deferred_once_and_then_keeps_its_answer() {
 }
 
 #[test]
+fn the_rollback_of_a_last_token_is_announced_although_part_of_it_has_refilled() {
+    let mut owner = Owner::new(10);
+    owner.apply(0, acquire([take(1, 10)]));
+    assert_eq!(owner.apply(1, refund_as(1, 1, 1, START)).1, [Notice::Credit { key_high: key(1).high }]);
+}
+
+#[test]
 fn a_reset_or_a_refund_of_an_empty_counter_is_announced() {
     for credit in [reset([1]), refund_as(1, 1, 3, START), acquire([under(1, take(1, 10))])] {
         let mut owner = Owner::new(10);
