@@ -3,7 +3,7 @@
 //! Invariant: evaluation changes nothing, and storing its result needs no further decision. A counter that is fresh
 //! under its stored limit counts as absent, so the sweep's progress affects no answer.
 
-use leasehold_limit::{Algorithm, Decision, Limit, Operation, RetryAfter, State, TokenRequest};
+use leasehold_limit::{Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, Stamp, TenantId};
 use smallvec::SmallVec;
@@ -42,6 +42,8 @@ pub(crate) struct TouchedCounter {
     pub(crate) stored: bool,
     /// If it was converted: the time until it is fresh under its stored limit, unless the conversion is stored.
     expires_in: Option<Nanos>,
+    /// Until then, each request moves its usage into the new limit's current window again.
+    is_recounted: bool,
     changed: bool,
     has_non_shadow_grant: bool,
 }
@@ -58,12 +60,13 @@ impl TouchedCounter {
             carried: Stamp::ZERO,
             stored,
             expires_in: None,
+            is_recounted: false,
             changed: false,
             has_non_shadow_grant: false,
         }
     }
 
-    /// Shortens the times of an answer that stores nothing to the counter's expiry.
+    /// Fits the times of an answer that stores nothing to the counter's expiry.
     pub(crate) fn end_at_expiry<'a>(
         &self,
         retry_after: &'a mut Option<RetryAfter>,
@@ -73,7 +76,7 @@ impl TouchedCounter {
         let retry_after = if let Some(RetryAfter::In(wait)) = retry_after { Some(wait) } else { None };
         // `Nanos::MAX` stands for never.
         for time in retry_after.into_iter().chain(others).filter(|time| **time != Nanos::MAX) {
-            *time = expires_in.min(*time);
+            *time = if self.is_recounted && *time > Nanos::ZERO { expires_in } else { expires_in.min(*time) };
         }
     }
 
@@ -223,12 +226,25 @@ impl Shard {
         } else {
             effective_at(stored_limit, spec, at)
         };
-        spec.limit.carry_over_with_leases(&stored_limit.limit, &mut state, since, out);
+        let is_recounted = is_callers_rate
+            && since == at
+            && match state {
+                State::Counter(_) => spec.limit.period() != stored_limit.limit.period(),
+                _ => matches!(state, State::Window(_)),
+            };
+        self.convert(&stored_limit.limit, &spec.limit, &mut state, since, out);
         // Older replicas cache other times.
         let expires_in =
             expiry.filter(|_| self.replication.has_feature_level_10()).map(|expiry| expiry.since(at));
         let carried = self.carried_stamp((&stored_limit.limit, counter.carried), &spec.limit, &state, at);
-        TouchedCounter { state: Some(state), carried, expires_in, ..counter }
+        TouchedCounter { state: Some(state), carried, expires_in, is_recounted, ..counter }
+    }
+
+    fn convert(&self, old: &Limit, new: &Limit, state: &mut State, at: Stamp, out: Outstanding<'_>) {
+        new.carry_over_with_leases(old, state, at, out);
+        if self.replication.has_feature_level_10() {
+            new.clip_beneath_debt(old, state, out.units());
+        }
     }
 
     /// Whether `tenant` may add a counter in addition to the `new` ones.
@@ -365,11 +381,9 @@ impl<'a> Evaluator<'a> {
     /// The usage beyond the limit.
     fn debt(&mut self, i: usize, demand: &Demand) -> u64 {
         let limit = &self.spec(self.touched[i].limit_ref).limit;
-        // A shaper's first unit has left its queue.
-        let room = limit.cap().saturating_add(matches!(limit.algorithm(), Algorithm::Shaper { .. }).into());
         let (at, out) = (self.at, self.shard.ledger.outstanding(demand.key, self.at));
         let usage = limit.perform(Operation::Inspect, self.owned_state(i), at, TokenRequest::PEEK, out);
-        usage.remaining.saturating_sub(room)
+        limit.held(usage.remaining).saturating_sub(limit.cap())
     }
 
     /// A usage query only reads. It reports the rest of a lockout as `next_unit_after`, and as `granted` the usage that
@@ -438,7 +452,7 @@ impl<'a> Evaluator<'a> {
         let (shard, old_carried) = (self.shard, self.touched[i].carried);
         let state = self.owned_state(i);
         if !old.has_same_parameters(&spec.limit) {
-            spec.limit.carry_over_with_leases(&old, state, at, out);
+            shard.convert(&old, &spec.limit, state, at, out);
             self.touched[i].carried = shard.carried_stamp((&old, old_carried), &spec.limit, state, at);
         }
         self.touched[i].limit_ref = LimitRef::InBatch(limit_index);

@@ -8,9 +8,7 @@ use std::time::Duration;
 use leasehold_limit::check::Request;
 use leasehold_limit::late::GRACE;
 use leasehold_limit::rules::{Matched, Rule, Scope};
-use leasehold_limit::{
-    Algorithm, Consistency, Decision, DomainSecret, Limit, Operation, RegionCopy, TokenRequest,
-};
+use leasehold_limit::{Consistency, Decision, DomainSecret, Limit, Operation, RegionCopy, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
 use tokio::time::{Instant, timeout};
@@ -236,8 +234,7 @@ fn rule_usage(matched: Matched, inspected: Decision) -> RuleUsage {
     // `Operation::Inspect` answers in these fields of a decision.
     let Decision { remaining: used, granted: crash_charge, reset_after, next_unit_after: locked_for, .. } =
         inspected;
-    // A shaper's first unit has left its queue.
-    let held = used.saturating_sub(matches!(matched.limit.algorithm(), Algorithm::Shaper { .. }).into());
+    let held = matched.limit.held(used);
     let remaining = if locked_for > Nanos::ZERO { 0 } else { matched.owner().cap().saturating_sub(held) };
     RuleUsage {
         rule: matched.rule,

@@ -79,6 +79,13 @@ impl Bucket {
         let used = if in_debt { self.repayable(used, out) } else { self.clipped(used, out) };
         *state = BucketState { used, at };
     }
+
+    /// Clips the part of a converted state's usage that was not debt.
+    pub(super) fn clip_beneath_debt(self, old: Self, state: &mut BucketState, out: u64) {
+        let lowered_by = old.burst.max(out).saturating_sub(self.burst.max(out));
+        state.used =
+            state.used.saturating_sub(self.rate.parts(lowered_by)).max(self.clipped(state.used, out));
+    }
 }
 
 impl AlgorithmOps for Bucket {

@@ -187,6 +187,10 @@ impl AlgorithmOps for Counter {
         (units, at.max(Stamp(state.window.saturating_mul(self.period))))
     }
 
+    fn usage(&self, state: &CounterState, at: Stamp, out: u64) -> u64 {
+        u64::try_from(self.used(self.view_with_leases(state, at, out))).unwrap_or(u64::MAX)
+    }
+
     fn state_with_usage(&self, units: u64, at: Stamp, _out: u64) -> CounterState {
         CounterState { window: at.0 / self.period, previous: 0, current: units }
     }

@@ -194,4 +194,12 @@ impl Limit {
         }
         self.settle(state, at, out);
     }
+
+    /// Follows a carry-over from `old`. Without it, a bucket in debt owes all the usage above its lowered burst as well.
+    pub fn clip_beneath_debt(&self, old: &Self, state: &mut State, out: u64) {
+        if let (Kind::Bucket(new), Kind::Bucket(old), State::Bucket(state)) = (self.kind(), old.kind(), state)
+        {
+            new.clip_beneath_debt(old, state, out);
+        }
+    }
 }

@@ -62,6 +62,10 @@ trait AlgorithmOps {
     fn fresh_at(&self, state: &Self::State) -> Stamp;
     /// The usage including outstanding tokens, rounded up, and its effective timestamp. Used to switch algorithms.
     fn usage_and_timestamp(&self, state: &Self::State, at: Stamp, out: u64) -> (u64, Stamp);
+    /// The usage including outstanding tokens, rounded as decisions round it.
+    fn usage(&self, state: &Self::State, at: Stamp, out: u64) -> u64 {
+        self.usage_and_timestamp(state, at, out).0
+    }
     /// A state with this usage, including outstanding tokens. It is clipped if the algorithm cannot exceed its limit.
     fn state_with_usage(&self, units: u64, at: Stamp, out: u64) -> Self::State;
 
@@ -188,6 +192,12 @@ impl Limit {
             Kind::Log(log) => log.cap(),
             Kind::SlidingCounter(counter) => counter.cap(),
         }
+    }
+
+    /// How much of this usage counts against [`Self::cap`]. A shaper's first unit has left its queue.
+    #[must_use]
+    pub fn held(&self, used: u64) -> u64 {
+        used.saturating_sub(matches!(self.kind(), Kind::Shaper(_)).into())
     }
 
     /// What `ask` would get at `at`; changes nothing. `state` must belong to this limit (see [`Limit::carry_over`]).

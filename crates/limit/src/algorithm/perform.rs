@@ -23,20 +23,15 @@ impl Limit {
         out: Outstanding<'_>,
     ) -> Decision {
         let cost = ask.max;
+        let peek = |state: &State| self.decide_with_leases(state, at, TokenRequest::PEEK, out);
         let needed = match operation {
             // A usage query, which returns the usage in `remaining`.
             Operation::Inspect => {
-                let peek = allowed(0, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
-                let (used, _) = with_algorithm!(self, &*state, |algorithm, typed_state| algorithm
-                    .usage_and_timestamp(typed_state, at, out.units()));
-                return Decision {
-                    remaining: used.saturating_sub(out.units()),
-                    next_unit_after: Nanos::ZERO,
-                    ..peek
-                };
+                let remaining = self.usage(state, at, out).saturating_sub(out.units());
+                return Decision { remaining, next_unit_after: Nanos::ZERO, ..allowed(0, None, peek(state)) };
             }
             Operation::Refuse(wait) => {
-                let peek = self.decide_with_leases(state, at, TokenRequest::PEEK, out);
+                let peek = peek(state);
                 return Decision {
                     allowed: false,
                     remaining: peek.remaining.min(cost.saturating_sub(1)),
@@ -60,7 +55,7 @@ impl Limit {
                     cost,
                     out.units()
                 ));
-                return allowed(cost, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
+                return allowed(cost, None, peek(state));
             }
             // Takes over usage from another region's share, but leaves `keep` tokens here. `TransferOut` credits that
             // share.
@@ -74,16 +69,16 @@ impl Limit {
                     charged_at,
                     out.units()
                 ));
-                return allowed(cost, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
+                return allowed(cost, None, peek(state));
             }
             // Usage that is copied from another counter.
             Operation::Import(charged_at) => {
                 self.record_past(state, at, cost, charged_at, out.units());
-                return allowed(cost, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
+                return allowed(cost, None, peek(state));
             }
             // `Count` charges refused requests too, as envoyproxy/ratelimit does.
-            Operation::Count if cost == 0 && !self.is_in_debt(state, at, out) => {
-                return allowed(0, None, self.decide_with_leases(state, at, TokenRequest::PEEK, out));
+            Operation::Count if cost == 0 && self.usage(state, at, out) <= self.cap() => {
+                return allowed(0, None, peek(state));
             }
             Operation::Count => TokenRequest::exactly(cost),
             // A post-paid check (`Overdraw`) and a usage report pass while one token is left, whatever their cost.
@@ -100,7 +95,7 @@ impl Limit {
             ));
         }
         if before.allowed {
-            allowed(cost, before.wait, self.decide_with_leases(state, at, TokenRequest::PEEK, out))
+            allowed(cost, before.wait, peek(state))
         } else {
             self.decide_with_leases(state, at, needed, out)
         }
@@ -151,11 +146,8 @@ impl Limit {
         }
     }
 
-    fn is_in_debt(&self, state: &State, at: Stamp, out: Outstanding<'_>) -> bool {
-        with_algorithm!(self, state, |algorithm, typed_state| algorithm
-            .usage_and_timestamp(typed_state, at, out.units())
-            .0
-            > algorithm.cap())
+    fn usage(&self, state: &State, at: Stamp, out: Outstanding<'_>) -> u64 {
+        with_algorithm!(self, state, |algorithm, typed_state| algorithm.usage(typed_state, at, out.units()))
     }
 }
 

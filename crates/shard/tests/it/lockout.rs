@@ -75,3 +75,15 @@ fn a_rollback_ends_only_a_lockout_that_its_tokens_caused() {
         assert_eq!(retry_after(&mut bench, 100, 1), (!is_ended).then_some(RetryAfter::In(secs(801))));
     }
 }
+
+#[test]
+fn a_fraction_from_the_previous_window_is_no_debt_that_prolongs_a_lockout() {
+    let sliding = spec(Algorithm::SlidingCounter, 10);
+    let mut bench = Bench::new([LimitSpec { limit: sliding.limit.with_block_for(secs(900)), ..sliding }]);
+    bench.shard = Shard::standalone(bench.bounds);
+    // In second 80, the first four count as 2.67.
+    assert_eq!([(0, 4), (80, 8)].map(|(after, cost)| retry_after(&mut bench, after, cost)), [None; 2]);
+    assert_eq!(retry_after(&mut bench, 80, 1), Some(RetryAfter::In(secs(900))));
+    bench.one(secs(80), refund_as(1, 1, 1, START.after(secs(80))));
+    assert_eq!(retry_after(&mut bench, 80, 1), None);
+}

@@ -155,3 +155,21 @@ fn a_counter_may_move_to_another_algorithm_and_within_one_request() {
     bench.restart();
     assert!(!bench.acquire(secs(0), [take(1, 1)]).admitted);
 }
+
+#[test]
+fn retry_after_holds_when_a_caller_sends_a_longer_window() {
+    for algorithm in [Algorithm::FixedWindow(leasehold_limit::Window::Epoch), Algorithm::SlidingCounter] {
+        let per = |seconds| LimitSpec {
+            limit: Limit::new(algorithm.clone(), 10, secs(seconds)).expect("valid"),
+            ..bucket(1)
+        };
+        for second in 0..70 {
+            let mut bench = Bench::new([per(7), per(10)]);
+            bench.shard = Shard::standalone(bench.bounds);
+            assert!(bench.acquire(secs(second), [take(1, 10)]).admitted);
+            let mut check = |after| bench.acquire(after, [under(1, take(1, 5))]).decisions[0].retry_after;
+            let Some(RetryAfter::In(wait)) = check(secs(second)) else { panic!("it is used up") };
+            assert_eq!(check(Nanos(secs(second).0 + wait.0)), None, "{algorithm:?} in second {second}");
+        }
+    }
+}

@@ -193,3 +193,18 @@ fn claims_of_ids_leave_half_of_the_reply_slots_to_requests() {
     assert_eq!(bench.shard.replies(), 4);
     assert!(acquired(bench.one(secs(0), acquire_as(20, [take(1, 1)]))).admitted);
 }
+
+#[test]
+fn a_lowered_limit_does_not_add_to_a_debt() {
+    for version in [1, 2] {
+        for (reported, seconds) in [(100, 6), (101, 12), (110, 66)] {
+            let lowered = LimitSpec { version: RulesVersion(version), ..bucket(10) };
+            let mut bench = Bench::new(operations(&bucket(100)));
+            bench.shard = Shard::standalone(bench.bounds);
+            perform(&mut bench, secs(0), REPORT, reported);
+            bench.limits = operations(&lowered);
+            let wait = perform(&mut bench, secs(0), CHECK, 1).retry_after;
+            assert_eq!(wait, Some(RetryAfter::In(secs(seconds))), "{reported}, version {version}");
+        }
+    }
+}
