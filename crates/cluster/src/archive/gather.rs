@@ -39,8 +39,8 @@ pub enum SaveError {
     /// No leader answered for a group.
     #[error("{0} has no leader that answers; look at `leasehold shards`, then save again")]
     Leaderless(Section),
-    /// A leader became unreachable while sending its state.
-    #[error("the leader of {0} became unreachable while it sent its state; save again")]
+    /// A leader became unreachable while sending its state. At [`Section::End`]: the counters moved to other keys meanwhile.
+    #[error("{}; save again", why_broken_off(*.0))]
     BrokenOff(Section),
     /// The cluster has not been bootstrapped yet.
     #[error("the cluster is not bootstrapped yet")]
@@ -48,6 +48,13 @@ pub enum SaveError {
     /// This node is already saving an archive.
     #[error("this node is saving another snapshot; try again when that is done")]
     Busy,
+}
+
+fn why_broken_off(section: Section) -> String {
+    match section {
+        Section::Group(_) => format!("the leader of {section} became unreachable while it sent its state"),
+        Section::Head | Section::End => "the cluster's regions or feature level changed meanwhile".to_owned(),
+    }
 }
 
 /// Starts streaming an archive, at the reader's pace.
@@ -85,7 +92,7 @@ type Output = mpsc::Sender<Result<Bytes, SaveError>>;
 
 async fn gather(backups: &Backups, head: &ArchiveHead, output: &Output) -> Result<(), SaveError> {
     let mut encoder = Encoder::default();
-    let begun = Instant::now();
+    let (begun, before) = (Instant::now(), backups.context.control());
     if !send(output, encoder.head(head)).await {
         return Ok(());
     }
@@ -93,6 +100,11 @@ async fn gather(backups: &Backups, head: &ArchiveHead, output: &Output) -> Resul
         if !send_group(backups, group, &mut encoder, output).await? {
             return Ok(());
         }
+    }
+    // Such a change copies usage to new keys, which the shards that were saved first may lack.
+    let after = backups.context.control();
+    if after.feature_level() != head.feature_level || !after.map().has_homes_of(before.map()) {
+        return Err(SaveError::BrokenOff(Section::End));
     }
     if send(output, encoder.end()).await {
         tracing::info!(seconds = begun.elapsed().as_secs(), "a snapshot of the cluster was sent");

@@ -122,3 +122,28 @@ async fn a_command_above_the_feature_level_never_reaches_the_log_of_an_older_nod
     assert_eq!((reply, setups[0].fatal_error()), (Ok(Reply::Refused(Refusal::NeedsLevel(4))), None));
     stop_all(&nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_fails_if_counters_may_have_moved_while_it_was_saved() {
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_setups(1);
+    let supported = std::mem::replace(&mut setups[0].config.levels.max, 3);
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+    stop_all(&nodes).await;
+    setups[0].config.levels.max = supported;
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+
+    let mut archive = nodes[0].archive().unwrap();
+    let mut last = archive.recv().await.unwrap();
+    until("the level is raised", async || {
+        nodes[0].raise_level(supported, "alice".into()).await.is_ok_and(|reply| reply == Reply::Done)
+    })
+    .await;
+    while let Some(next) = archive.recv().await {
+        last = next;
+    }
+    assert!(last.unwrap_err().to_string().contains("changed meanwhile; save again"));
+    stop_all(&nodes).await;
+}
