@@ -129,6 +129,23 @@ pub enum Readiness {
     NotReady(String),
 }
 
+impl Readiness {
+    /// The reason of a process that is shutting down.
+    pub const DRAINING: &'static str = "draining";
+
+    /// Whether the process is shutting down, and so will not be ready again.
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        matches!(self, Self::NotReady(reason) if reason == Self::DRAINING)
+    }
+
+    /// Adds the health of the counters' store. A fault there is named first, because it can be why the rest is waiting.
+    #[must_use]
+    pub fn with_health(self, health: Result<(), String>) -> Self {
+        health.err().filter(|_| !self.is_draining()).map_or(self, Self::NotReady)
+    }
+}
+
 /// A request that was not decided.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckError {

@@ -323,10 +323,7 @@ impl Node {
             RuleStore::Files(_) => self.store.as_ref(),
             RuleStore::Cluster { cluster, .. } => Some(cluster),
         };
-        match (self.readiness_gate.get(), counters.map(Cluster::health)) {
-            (Readiness::Ready, Some(Err(why))) => Readiness::NotReady(why),
-            (readiness, _) => readiness,
-        }
+        self.readiness_gate.get().with_health(counters.map_or(Ok(()), Cluster::health))
     }
 
     /// Why the node is not ready, or `None` if it is.

@@ -145,7 +145,7 @@ impl GroupStore {
                 }
                 Err(WriteError::Full) => {}
                 result => {
-                    if logged {
+                    if logged && result.is_ok() {
                         tracing::info!(group = self.group.0, "disk space is available: the group resumes");
                     }
                     return result;

@@ -1,7 +1,7 @@
 //! `grpc.health.v1`: reports `SERVING` while the process is ready.
 //!
-//! A watch polls readiness every [`WATCH_PERIOD`]. Its stream ends when the process stops being ready, so that a drain does
-//! not wait for watchers.
+//! A watch polls readiness every [`WATCH_PERIOD`]. Its stream ends when the process stops being ready or drains, so that a drain
+//! does not wait for watchers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ impl<D: Decider> Health for HealthService<D> {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         self.check_service(&request.into_inner().service)?;
-        Ok(Response::new(response(serving(&*self.decider))))
+        Ok(Response::new(response(serving(&self.decider.readiness()))))
     }
 
     type WatchStream = Watch<D>;
@@ -95,18 +95,20 @@ impl<D: Decider> Stream for Watch<D> {
             if this.interval.poll_tick(cx).is_pending() {
                 return Poll::Pending;
             }
-            let now = serving(&*this.decider);
+            let readiness = this.decider.readiness();
+            let now = serving(&readiness);
             let last_sent = this.last_sent.replace(now);
+            this.is_finished = readiness.is_draining();
             if last_sent != Some(now) {
-                this.is_finished = last_sent == Some(ServingStatus::Serving);
+                this.is_finished |= last_sent == Some(ServingStatus::Serving);
                 return Poll::Ready(Some(Ok(response(now))));
             }
         }
     }
 }
 
-fn serving(decider: &impl Decider) -> ServingStatus {
-    match decider.readiness() {
+const fn serving(readiness: &Readiness) -> ServingStatus {
+    match readiness {
         Readiness::Ready => ServingStatus::Serving,
         Readiness::NotReady(_) => ServingStatus::NotServing,
     }

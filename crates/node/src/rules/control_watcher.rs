@@ -110,10 +110,7 @@ impl ControlWatcher {
         };
         self.is_replaying = !self.cluster.is_control_caught_up() && self.rules.differs_from_cached(&control);
         if self.is_replaying {
-            let why = self.cluster.health().err();
-            return Readiness::NotReady(
-                why.unwrap_or_else(|| "this node's rules are catching up".to_owned()),
-            );
+            return Readiness::NotReady("this node's rules are catching up".to_owned());
         }
         if let Some(rule_file_sync) = self.rules.rule_file_sync.get().cloned() {
             if self.awaits_files(&control, &rule_file_sync) {

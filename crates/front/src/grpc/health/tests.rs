@@ -44,3 +44,15 @@ async fn a_watch_reports_each_change_once_and_ends_at_a_drain() {
     assert_eq!(statuses, [ServingStatus::NotServing, ServingStatus::Serving, ServingStatus::NotServing]);
     assert!(watch.next().await.is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_ends_a_watch_that_never_saw_the_process_ready() {
+    for first in ["starting", "draining"] {
+        let health = service();
+        *health.decider.readiness.lock() = Readiness::NotReady(first.into());
+        let mut watch = health.watch(request("")).await.unwrap().into_inner();
+        assert_eq!(watch.next().await.unwrap().unwrap().status(), ServingStatus::NotServing);
+        *health.decider.readiness.lock() = Readiness::NotReady("draining".into());
+        assert!(tokio::time::timeout(WATCH_PERIOD * 4, watch.next()).await.unwrap().is_none());
+    }
+}
