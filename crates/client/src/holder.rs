@@ -23,7 +23,7 @@ use leasehold_lease::{
     Spend, Totals, Wallet,
 };
 use leasehold_limit::Decision;
-use leasehold_model::{BootTime, Key};
+use leasehold_model::{BootTime, Key, Nanos};
 use leasehold_shard::{LimitSpec, Refusal};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
@@ -342,8 +342,7 @@ impl<U: Upstream> Holder<U> {
     }
 
     fn boot_time(&self, deadline: Instant, now: BootTime) -> BootTime {
-        let left = deadline.saturating_duration_since(Instant::now()).as_nanos();
-        BootTime(now.0.saturating_add(u64::try_from(left).unwrap_or(u64::MAX)))
+        BootTime(now.0.saturating_add(Nanos::from(deadline.saturating_duration_since(Instant::now())).0))
     }
 }
 

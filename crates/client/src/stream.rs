@@ -316,7 +316,7 @@ impl Shared {
 
     /// Updates the exponential moving average of the round-trip time.
     fn note_round_trip(&self, took: Duration) {
-        let took = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        let took = Nanos::from(took).0;
         let smooth = |before: u64| if before == 0 { took } else { before - before / 8 + took / 8 };
         // Only one task writes this, so a load and a store are enough.
         let before = self.round_trip_ns.load(Ordering::Relaxed);

@@ -20,7 +20,7 @@ use std::time::Duration;
 use leasehold_limit::KeySecret;
 use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, Verdict};
 use leasehold_limit::rules::{Domain, Matched, Mismatch, Rule, RuleBook};
-use leasehold_model::{Key, Nanos, RequestId};
+use leasehold_model::{Key, RequestId};
 use leasehold_shard::{Acquire, Batch, Command, REFUND_SALT, REPORT_SALT, Refusal, Reply, Reset};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -204,12 +204,7 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
     }
 
     fn readiness(&self) -> Readiness {
-        match self.host.readiness() {
-            Readiness::Ready => {
-                self.authority.health().map_or_else(Readiness::NotReady, |()| Readiness::Ready)
-            }
-            not_ready @ Readiness::NotReady(_) => not_ready,
-        }
+        self.host.readiness().with_health(self.authority.health())
     }
 }
 
@@ -447,11 +442,6 @@ fn record_reply(
         }
     }
     Ok(PlanStatus::Done)
-}
-
-/// Saturates after 584 years.
-pub(crate) fn nanos(duration: Duration) -> Nanos {
-    Nanos(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
 }
 
 /// Keeps a check, a report and a refund under one request id apart.

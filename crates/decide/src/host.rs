@@ -8,7 +8,6 @@ use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::{Matched, RuleBook};
 use leasehold_model::{Key, Nanos, WallTime};
 
-use crate::engine::nanos;
 use crate::{Readiness, Region, region};
 
 /// The process around an engine. Its methods run for every request, so anything slower than a few atomic operations should
@@ -44,7 +43,7 @@ pub trait Host: Send + Sync + 'static {
     /// The wall clock. It is read once, to align the windows of `best_effort` counters.
     #[expect(clippy::disallowed_methods, reason = "read once, so a later step changes nothing")]
     fn wall(&self) -> WallTime {
-        WallTime(nanos(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()).0)
+        WallTime(Nanos::from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()).0)
     }
 
     /// A random number that tells one reservation from all others.

@@ -1,6 +1,7 @@
 //! Timestamps and durations in integer nanoseconds.
 
 use std::fmt;
+use std::time::Duration;
 
 /// A timestamp on a shard's clock, in nanoseconds since the Unix epoch.
 ///
@@ -92,6 +93,13 @@ impl Nanos {
 impl fmt::Display for Stamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:09}", self.0 / 1_000_000_000, self.0 % 1_000_000_000)
+    }
+}
+
+/// Saturates.
+impl From<Duration> for Nanos {
+    fn from(duration: Duration) -> Self {
+        Self(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
     }
 }
 

@@ -8,8 +8,9 @@ use std::time::Duration;
 use leasehold_lease::recall;
 use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Reply};
 
-use crate::time::{nanos, timeout_at};
+use crate::time::timeout_at;
 use crate::{Time, Timer};
+use leasehold_model::Nanos;
 
 /// The replies to `batch`. If it is one acquire and gets a provisional denial, it is submitted again after the recall.
 ///
@@ -143,7 +144,7 @@ impl Wait {
     ) -> Option<T> {
         loop {
             let now = timer.now();
-            let next = now + Duration::from_nanos(recall::backoff(nanos(now.since(self.since))).0);
+            let next = now + Duration::from_nanos(recall::backoff(Nanos::from(now.since(self.since))).0);
             timer.sleep_until(next.min(self.until)).await;
             if next > self.until {
                 return None;

@@ -37,7 +37,6 @@ use self::lockouts::PendingLockouts;
 use self::registrations::Registrations;
 pub(crate) use self::registrations::is_registration;
 use crate::merge::{BATCH_COMMANDS_MAX, COMMANDS_WAITING_MAX};
-use crate::time::nanos;
 use crate::{AttemptError, Count, Meters, late};
 
 /// This many charges are committed without waiting for the interval.
@@ -236,7 +235,7 @@ impl<T> Leader<T> {
             ticket,
             batch,
             replies,
-            deadline: replica.at.after(nanos(timeout)),
+            deadline: replica.at.after(Nanos::from(timeout)),
             has_short_timeout: is_short(timeout),
         });
         submitted

@@ -23,7 +23,7 @@ impl Add<Duration> for Time {
     type Output = Self;
 
     fn add(self, duration: Duration) -> Self {
-        Self(self.0.saturating_add(nanos(duration).0))
+        Self(self.0.saturating_add(Nanos::from(duration).0))
     }
 }
 
@@ -46,9 +46,4 @@ pub(crate) async fn timeout_at<F: Future>(
         Either::Left((output, _)) => Some(output),
         Either::Right(_) => None,
     }
-}
-
-/// Saturates after 584 years.
-pub(crate) fn nanos(duration: Duration) -> Nanos {
-    Nanos(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
 }

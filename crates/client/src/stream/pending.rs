@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_limit::late::GRACE;
-use leasehold_model::{Nanos, RequestId};
+use leasehold_model::RequestId;
 use leasehold_router::{OpenIds, Pending, Session};
 use leasehold_shard::Settled;
 use leasehold_wire::lease::{Answer, BATCH_REQUESTS_MAX, Outcome, RequestBatch, UndecidedReason};
@@ -256,7 +256,7 @@ impl PendingRequests {
             let tag = *queue.unsent.first()?;
             let OpenRequest { id, traced, unsent_since, deadline, has_generated_id, .. } =
                 self.open.get_mut(tag).expect("an unsent request is open");
-            if !packer.add(tag, *id, traced, time_left(*deadline, now)) {
+            if !packer.add(tag, *id, traced, deadline.saturating_duration_since(now).into()) {
                 break;
             }
             *unsent_since = None;
@@ -452,11 +452,6 @@ impl PendingRequests {
         }
         Some(open)
     }
-}
-
-fn time_left(deadline: Instant, now: Instant) -> Nanos {
-    let time_left = deadline.saturating_duration_since(now).as_nanos();
-    Nanos(u64::try_from(time_left).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

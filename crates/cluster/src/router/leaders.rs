@@ -449,7 +449,7 @@ impl Leaders {
                 on_lapse,
             )
             .await;
-        let took = Nanos(u64::try_from(proposed.elapsed().as_nanos()).unwrap_or(u64::MAX));
+        let took = Nanos::from(proposed.elapsed());
         let level = self.control.borrow().feature_level();
         let mut leader = led.leader.lock();
         let applied = outcome.and_then(|replies| {

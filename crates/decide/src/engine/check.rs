@@ -15,7 +15,7 @@ use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Nanos};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Engine, PlanStatus, decisions_of, nanos, overloaded, require_rule};
+use super::{Engine, PlanStatus, decisions_of, overloaded, require_rule};
 use crate::batch_order::Turn;
 use crate::deadline::{Deadline, decision_budget};
 use crate::plan::{Plan, Planner};
@@ -138,7 +138,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         };
         let shaper_delay_max = options.proxy_timeout.map(decision_budget);
         let wait_max = shaper_delay_max
-            .map(|timeout| nanos(self.delayed.wait_max(timeout, options.delayed_answers_max)));
+            .map(|timeout| Nanos::from(self.delayed.wait_max(timeout, options.delayed_answers_max)));
         Timing { started, deadline: Deadline::within(started, timeout), shaper_delay_max, wait_max }
     }
 
@@ -326,7 +326,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 let cost = || cost_on_counter(position, &one.rule);
                 let end = Duration::from_millis(restriction.end_ms());
                 let left = end.saturating_sub(Duration::from_nanos(self.host.wall().0));
-                restriction.shorten_waits(decision, cost, nanos(left.saturating_add(OVERRIDE_REMOVAL)));
+                restriction.shorten_waits(decision, cost, Nanos::from(left.saturating_add(OVERRIDE_REMOVAL)));
             }
         }
     }
@@ -343,7 +343,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             self.host.unmatched(active.book.domains.contains_key(request.domain));
         }
         if planner.asks_for_admission(answer) {
-            self.host.decided(&active.meters, answer, nanos(timing.started.elapsed()));
+            self.host.decided(&active.meters, answer, Nanos::from(timing.started.elapsed()));
             // Samples the request for the list of top keys.
             self.host.asked(active, request, answer);
         }

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use leasehold_limit::Decision;
 use leasehold_limit::late::{GRACE, WhenLate, is_sent_overdue};
-use leasehold_model::{Key, Stamp};
+use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::Demand;
 use tokio::time::{Instant, sleep};
 
 use super::pending_costs::PendingGuard;
-use super::{Engine, PlanStatus, nanos, salted_by_operation};
+use super::{Engine, PlanStatus, salted_by_operation};
 use crate::best_effort::BestEffortCounters;
 use crate::breaker::Probe;
 use crate::deadline::Deadline;
@@ -36,7 +36,7 @@ pub(super) struct BestEffort {
 
 impl BestEffort {
     pub(super) fn stamp(&self, at: Instant) -> Stamp {
-        self.origin.1.after(nanos(at.saturating_duration_since(self.origin.0)))
+        self.origin.1.after(Nanos::from(at.saturating_duration_since(self.origin.0)))
     }
 }
 

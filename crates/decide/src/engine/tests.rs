@@ -12,6 +12,8 @@ use leasehold_limit::check::{Attribute, Outcome, Verdict};
 use leasehold_limit::{Algorithm, Limit, Window};
 use leasehold_model::ShardId;
 
+use leasehold_model::Nanos;
+
 use super::*;
 use support::*;
 

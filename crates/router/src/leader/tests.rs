@@ -337,7 +337,7 @@ fn what_waits_is_bounded_expires_and_is_sent_elsewhere_when_the_leader_steps_dow
     };
     assert_eq!(group.submit(many(COMMANDS_WAITING_MAX)), Submitted::Waiting);
     assert_eq!(group.submit(many(1)), Submitted::Done(Err(AttemptError::Overloaded)));
-    group.now = group.now.after(nanos(TIMEOUT));
+    group.now = group.now.after(Nanos::from(TIMEOUT));
     assert!(!group.propose());
     group.submit(many(1));
     group.leader.step_down();

@@ -28,13 +28,13 @@ pub(crate) struct OpenReports {
 }
 
 /// Keeps a request's reports open until it is dropped.
-pub(super) struct OpenRequest<'a> {
+pub(super) struct ReportsGuard<'a> {
     open: &'a Mutex<OpenReports>,
     keys: Vec<Key>,
     number: u64,
 }
 
-impl Drop for OpenRequest<'_> {
+impl Drop for ReportsGuard<'_> {
     fn drop(&mut self) {
         for &key in &self.keys {
             self.open.lock().counters.remove(&(key, self.number));
@@ -52,18 +52,18 @@ pub(crate) type RecentReports = [Option<Time>; 4];
 
 impl<H: Host> Router<H> {
     /// Makes later refunds wait for the reports of these parts.
-    pub(super) fn open_reports(&self, parts: &[Part]) -> OpenRequest<'_> {
+    pub(super) fn open_reports(&self, parts: &[Part]) -> ReportsGuard<'_> {
         let keys: Vec<_> = parts.iter().flat_map(|part| keys_of(part, Operation::Report)).collect();
         let open = &self.0.open_reports;
         let OpenReports { arrivals, counters } = &mut *open.lock();
         *arrivals += 1;
         counters.extend(keys.iter().map(|&key| (key, *arrivals)));
-        OpenRequest { open, keys, number: *arrivals }
+        ReportsGuard { open, keys, number: *arrivals }
     }
 
     /// Waits for the earlier reports of the counters that `part` refunds. Retries are not in order, and a refund that comes first
     /// finds nothing to credit.
-    pub(super) async fn await_earlier_reports(&self, part: &Part, own: &OpenRequest<'_>, deadline: Time) {
+    pub(super) async fn await_earlier_reports(&self, part: &Part, own: &ReportsGuard<'_>, deadline: Time) {
         let open = own.open;
         let has_earlier = |key| open.lock().counters.range((key, 0)..(key, own.number)).next().is_some();
         let mut pause = REFUND_POLL;

@@ -16,6 +16,8 @@ use leasehold_wire::lease::{
 use leasehold_wire::{Message as _, proto::leasehold::v1 as proto};
 use tokio::sync::mpsc;
 
+use leasehold_model::Nanos;
+
 use super::*;
 
 const IN_FLIGHT_MAX: usize = 8;
