@@ -17,7 +17,13 @@ use crate::{Acquire, CachedReply, LimitSpec, RefundItem, Reply, Shard};
 
 impl Shard {
     /// Undoes a request that a region with a lower index has applied too, before either knew of the other.
-    pub(super) fn undo_duplicate(&mut self, theirs: &CachedReply, effects: &[Effect], at: Stamp) {
+    pub(super) fn undo_duplicate(
+        &mut self,
+        from: usize,
+        theirs: &CachedReply,
+        effects: &[Effect],
+        at: Stamp,
+    ) {
         let Some(own) = self.cached_reply(theirs.id).filter(|own| own.fingerprint == theirs.fingerprint)
         else {
             return;
@@ -27,17 +33,36 @@ impl Shard {
         if own.admitted != other.admitted || !self.mark_undone(theirs.id, theirs.tenant, at) {
             return;
         }
-        for effect @ Effect { key, spec, units, .. } in effects.iter().filter(|effect| effect.units > 0) {
+        for (index, effect) in effects.iter().enumerate().filter(|(_, effect)| effect.units > 0) {
+            let Effect { key, spec, units, .. } = effect;
             if effect.is_refund() {
                 self.cancel_pending_credit(*key, charged_at);
-                self.undo_credit(*key, spec, *units, at);
+                // Only what both regions credited was credited twice.
+                let credited = self.most_credited_by(from, theirs.id, index).unwrap_or(u64::MAX);
+                self.undo_credit(*key, spec, credited.min(*units), at);
             } else {
                 self.roll_back_charge(&RefundItem { key: *key, cost: *units, charged_at }, at);
             }
         }
     }
 
-    /// The same for a settlement, if `credit` removes a hold that this region has removed too.
+    /// The most that effect `index` of this region's refund `id` has credited. `None` if the stream to `peer` lacks its reply.
+    fn most_credited_by(&self, peer: usize, id: RequestId, index: usize) -> Option<u64> {
+        let link = &self.replication.links[peer];
+        let mut since = link.send_window.iter().skip_while(|own| own.reply_id() != Some(id));
+        let Change::Reply { effects, .. } = &since.next()?.change else { return None };
+        let effect = effects.get(index)?;
+        // The part that had to wait for its charge is exported as it is credited.
+        let credited_later = since
+            .chain(link.merged_backlog.get(&effect.key).into_iter().flatten())
+            .chain(&self.replication.staged_events)
+            .filter(|own| own.key == effect.key)
+            .map(|own| if let Change::Credit { units, .. } = own.change { units } else { 0 })
+            .fold(0, u64::saturating_add);
+        Some(effect.units.saturating_add(credited_later.min(effect.uncredited_units)))
+    }
+
+    /// Undoes a settlement in the same way as a request, if `credit` removes a hold that this region has removed too.
     pub(super) fn undo_duplicate_settlement(&mut self, from: usize, credit: &Event, at: Stamp) -> Option<()> {
         let may_be_hold = credit.spec.limit.n() == 1 && from < self.replication.own_region();
         let unseen = may_be_hold.then(|| self.replication.links[from].send_window.iter())?;

@@ -3,13 +3,14 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use leasehold_limit::{Algorithm, Consistency, Limit, Operation, RegionCopy, TokenRequest, Window};
-use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
+use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{
     Acquire, Batch, Bounds, Command, Demand, Entry, Frame, LimitSpec, Replication, Reply, Shard, Streams,
     Topology, checksum,
 };
 
 const KEY: Key = Key { high: 1, low: 1 };
+const ID: RequestId = RequestId { session: 7, seq: 0 };
 const YEAR: u64 = 365 * 86_400;
 
 struct Peers {
@@ -62,12 +63,20 @@ impl Peers {
 
     /// Returns what remains.
     fn perform(&mut self, region: usize, operation: Operation, cost: u64) -> u64 {
+        self.perform_as(None, region, operation, cost)
+    }
+
+    fn spec(&self, operation: Operation) -> LimitSpec {
         let limit = self.limit.clone().with_operation(operation);
-        let limits =
-            vec![LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit }];
+        LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit }
+    }
+
+    /// As [`Self::perform`], under a caller's request id.
+    fn perform_as(&mut self, id: Option<RequestId>, region: usize, operation: Operation, cost: u64) -> u64 {
+        let limits = vec![self.spec(operation)];
         let demands =
             vec![Demand { key: self.key, limit: 0, ask: TokenRequest::exactly(cost), shadow: false }];
-        let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
+        let commands = vec![Command::Acquire(Acquire { id, demands, remember_denial: id.is_some() })];
         let replies = self.commit(region, Batch { limits, commands, ..Batch::default() });
         let [Reply::Acquired(acquired)] = &replies[..] else { panic!("{replies:?}") };
         if acquired.admitted && operation == Operation::Check && cost > 0 {
@@ -329,4 +338,20 @@ fn the_backlog_of_a_lost_region_drops_keys_that_have_expired() {
         peers.shards[1].0.replication().backlog()
     });
     assert!(full > 0 && later == full, "{full}, then {later}");
+}
+
+#[test]
+fn a_refund_that_is_retried_where_its_charge_is_unknown_credits_once() {
+    // The retry waits 10 s for the charge.
+    for partition_ms in [1_000, 11_000] {
+        let mut peers = Peers::new(2, quota(900), Consistency::Eventual);
+        peers.check(0, 100);
+        peers.perform_as(Some(ID), 0, Operation::Refund, 100);
+        peers.perform_as(Some(ID), 1, Operation::Refund, 100);
+        peers.pass(partition_ms);
+        peers.check(0, 200);
+        peers.round(|_, _| false);
+        peers.heal();
+        assert_eq!([0, 1].map(|region| peers.check(region, 0)), [700; 2], "{partition_ms} ms");
+    }
 }
