@@ -233,6 +233,14 @@ impl Event {
         if let Change::Reply { reply, .. } = &self.change { Some(reply.id) } else { None }
     }
 
+    /// Whether a peer with a higher index looks for its own attempt of the same call among its unacknowledged events.
+    pub(super) fn may_concern_duplicate(&self) -> bool {
+        let may_remove_hold = matches!(self.change, Change::Credit { .. }) && self.spec.limit.n() == 1;
+        may_remove_hold
+            || matches!(self.change, Change::Revoke { .. })
+            || self.effects().iter().any(Effect::is_refund)
+    }
+
     /// Whether a peer that received it now would ignore it.
     pub(super) fn has_expired(&self, now: Stamp) -> bool {
         let limit = &self.spec.limit;

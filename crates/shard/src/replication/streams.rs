@@ -387,13 +387,16 @@ impl Streams {
             sender.position += events.len() as u64;
             (sender.received_count, sender.sent_at, sender.owes_reply) = (link.received_count, at, false);
             sender.applied_versions.clone_from(applied_versions);
+            // The peer must keep its side of a duplicate until it has this one. Only the lower index holds back, so
+            // that two long streams do not wait for each other.
+            let holds_back = replication.own_region() < peer && link.has_unsent_duplicate(sender.position);
             let frame = Frame {
                 epoch: replication.topology?.epoch,
                 from_region: replication.own_region(),
                 sent_at: at,
                 first_position,
                 events,
-                received_count: link.acknowledgement(peer, sender.position),
+                received_count: if holds_back { 0 } else { link.acknowledgement(peer, sender.position) },
                 applied_versions: (sender.position == link.window_end() && link.merged_backlog.is_empty())
                     .then(|| applied_versions.clone()),
                 wants_reply: timed_out,

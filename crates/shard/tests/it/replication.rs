@@ -6,7 +6,7 @@ use leasehold_limit::{Algorithm, Consistency, Limit, Operation, RegionCopy, Toke
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{
     Acquire, Batch, Bounds, Command, Demand, Entry, Frame, LimitSpec, Refund, RefundItem, Replication, Reply,
-    Shard, Streams, Topology, checksum,
+    Shard, Streams, Topology, checksum, hold_key,
 };
 
 const KEY: Key = Key { high: 1, low: 1 };
@@ -373,4 +373,30 @@ fn a_retried_check_stays_charged_until_every_attempt_is_rolled_back() {
             assert_eq!([0, 1, 2].map(|region| peers.check(region, 0)), [remaining; 3]);
         }
     }
+}
+
+#[test]
+fn a_settlement_in_two_regions_counts_once_behind_more_than_a_frame_of_events() {
+    let mut peers = Peers::new(2, quota(9_000), Consistency::Eventual);
+    let spec = peers.spec(Operation::Check);
+    let limits = vec![spec.clone(), spec.hold(Nanos::from_secs(3_600))];
+    let demands = [(KEY, 0, 100), (hold_key(KEY, 8), 1, 1)].map(|(key, limit, cost)| Demand {
+        key,
+        limit,
+        ask: TokenRequest::exactly(cost),
+        shadow: false,
+    });
+    let commands = vec![Command::Acquire(Acquire { demands: demands.into(), ..Acquire::default() })];
+    peers.commit(0, Batch { limits, commands, ..Batch::default() });
+    peers.heal();
+    for _ in 0..1_100 {
+        peers.check(0, 1);
+    }
+    for region in [0, 1] {
+        peers.perform(region, Operation::Settle { hold: 8, cost: 30 }, 100);
+    }
+    // Region 0 has the other's settlement before it gets its own first frame through.
+    (0..40).for_each(|_| peers.round(|from, _| from == 1));
+    peers.heal();
+    assert_eq!([0, 1].map(|region| peers.check(region, 0)), [9_000 - 1_100 - 30; 2]);
 }
