@@ -6,11 +6,12 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use leasehold_limit::{Operation, Outstanding, State, TokenRequest};
+use leasehold_limit::{Algorithm, Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::codec::codec;
 use super::event::{Change, Charge, Event};
+use super::import::DELAYED;
 use crate::{LimitSpec, RefundItem, Shard};
 
 /// How long a local refund waits for its charge: twice the default lifetime of a lease.
@@ -139,17 +140,47 @@ impl Shard {
     pub(super) fn import_credit(&mut self, event: &Event, units: u64, at: Stamp) {
         let is_refund = event.spec.limit.operation() == Operation::Refund;
         let fraction = self.fraction_cleared_by(event.key, &event.spec, units, at).filter(|_| is_refund);
-        let credited = self.credit(event.key, &event.spec, units, at);
+        // A later refund may have credited this one's charge. This one then has to offset that refund's charge instead.
+        let known = self.replication.pending_credits.get(&event.key).into_iter().flatten();
+        let latest = known
+            .filter(|other| !other.has_expired(at))
+            .fold(event.at, |latest, other| latest.max(other.refunded_at));
+        let credited = if is_refund && self.must_spare_newer_usage(event, at) {
+            self.credit_until(event.key, &event.spec, units, latest, at)
+        } else {
+            self.credit(event.key, &event.spec, units, at)
+        };
         self.log_credit_for_reservations(event.key, &event.spec, units, at);
         let rest = if units == u64::MAX { 0 } else { units - credited };
         let mut credit = PendingCredit::remote(rest, event.at, &event.spec);
-        // A later refund may have credited this one's charge. The rest then has to offset that refund's charge instead.
-        let known = self.replication.pending_credits.get(&event.key).into_iter().flatten();
-        credit.refunded_at = known
-            .filter(|other| (rest > 0 || fraction.is_some()) && !other.has_expired(at))
-            .fold(event.at, |latest, other| latest.max(other.refunded_at));
+        if rest > 0 || fraction.is_some() {
+            credit.refunded_at = latest;
+        }
         self.keep_pending_credit(event.key, credit, credited, at);
         self.keep_rest_of_token(event.key, credit, fraction, at);
+    }
+
+    /// Whether a late refund could make a strict limit admit too much. Its charge expires before newer ones, or already has.
+    fn must_spare_newer_usage(&self, event: &Event, at: Stamp) -> bool {
+        event.spec.limit.is_strict()
+            && at.since(event.at) > DELAYED
+            && matches!(
+                self.read_counter(event.key, &event.spec, at).0.algorithm(),
+                Algorithm::SlidingLog | Algorithm::SlidingCounter
+            )
+    }
+
+    /// As [`Self::credit`], but leaves the usage that outlasts a charge made at `until`.
+    fn credit_until(&mut self, key: Key, spec: &LimitSpec, units: u64, until: Stamp, at: Stamp) -> u64 {
+        self.change_counter(key, spec, at, |limit, state, out| {
+            let (expiry, mut rest) = (limit.charge_expiry(1, until), units);
+            for (charged_at, _) in limit.charges(state, at, out.units()).into_iter().rev() {
+                if rest > 0 && limit.charge_expiry(1, charged_at) <= expiry {
+                    rest -= limit.refund_with_leases(state, at, rest, charged_at, out);
+                }
+            }
+            units - rest
+        })
     }
 
     /// If a refund of `units` clears a bucket's usage, and its last token finds less than half a token to credit: the time

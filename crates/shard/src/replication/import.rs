@@ -18,7 +18,7 @@ use crate::refusal_id;
 use crate::{CachedReply, LimitSpec, RefundItem, Shard};
 
 /// A charge that is older than this was delayed by a fault.
-const DELAYED: Nanos = Nanos::from_secs(2);
+pub(super) const DELAYED: Nanos = Nanos::from_secs(2);
 
 /// Peers' replies are kept while a tenant uses less than one in this many of its reply slots.
 const REPLIES_DIVISOR: u32 = 2;

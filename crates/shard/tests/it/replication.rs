@@ -400,3 +400,23 @@ fn a_settlement_in_two_regions_counts_once_behind_more_than_a_frame_of_events() 
     peers.heal();
     assert_eq!([0, 1].map(|region| peers.check(region, 0)), [9_000 - 1_100 - 30; 2]);
 }
+
+#[test]
+fn a_late_refund_leaves_the_newer_usage_of_a_strict_limit() {
+    for (algorithm, refund_after_ms) in
+        [(Algorithm::SlidingLog, 44_000), (Algorithm::SlidingCounter, 104_000)]
+    {
+        let mut peers = Peers::new(2, limit(algorithm, 100, 60), Consistency::Strict);
+        peers.check(0, 10);
+        peers.heal();
+        peers.pass(refund_after_ms);
+        peers.perform(0, Operation::Refund, 10);
+        peers.round(|_, _| false);
+        // The refunded charge expires meanwhile.
+        peers.pass(11_000);
+        assert_eq!(peers.check(1, 10), 90);
+        peers.round(|_, _| false);
+        peers.heal();
+        assert_eq!([0, 1].map(|region| peers.check(region, 0)), [90; 2], "{:?}", peers.limit);
+    }
+}
