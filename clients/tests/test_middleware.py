@@ -5,12 +5,13 @@ import os
 import re
 import socket
 import struct
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 
-from harness import FRAMEWORKS, DriverError, Relay, Subject
+from harness import FRAMEWORKS, HERE, TIMEOUT_SECONDS, DriverError, Relay, Subject
 
 GRPC = ["grpc", "grpc-stream"]
 HTTP = [name for name in FRAMEWORKS if name not in GRPC]
@@ -118,6 +119,16 @@ def test_no_spelling_of_a_path_reaches_a_limited_handler(app: Subject) -> None:
     statuses = {line: app.request(line).status for line in others}
     assert {line: status for line, status in statuses.items() if not 300 <= status < 500} == {}
     assert [app.request(f"GET /users/{name}").status for name in ("Bo", "bo")] == [200, 200]
+
+
+@pytest.mark.parametrize("app", ["flask", "wsgi"], indirect=True)
+def test_a_path_without_its_first_slash_is_limited(app: Subject) -> None:
+    app.connect("routes").serve()
+    assert [app.request("POST admin/login").status for _ in range(2)] == [200, 429]
+
+
+def test_fastify_sends_the_path_that_its_router_saw(node: str) -> None:
+    subprocess.run(["node", HERE / "../node/build/fastify-paths.js", node], check=True, timeout=TIMEOUT_SECONDS)
 
 
 @pytest.mark.parametrize("app", ["express", "express4"], indirect=True)

@@ -1,6 +1,7 @@
 """Cases that only Python has, run without a driver."""
 
 import asyncio
+import re
 import signal
 import subprocess
 import sys
@@ -13,6 +14,7 @@ import pytest
 from fastapi import FastAPI, Request, Response
 from fastapi.responses import StreamingResponse
 from starlette.requests import ClientDisconnect
+from starlette.routing import Route
 
 from harness import TIMEOUT_SECONDS, Relay, polling
 from leasehold import AsyncClient, Client
@@ -37,14 +39,14 @@ def limit(app: FastAPI, node: str, domain: str, user: str) -> None:
     )
 
 
-def request_and_disconnect(app: FastAPI) -> None:
+def request_and_disconnect(app: FastAPI, path: str = "/") -> None:
     async def receive() -> dict[str, str]:
         return {"type": "http.disconnect"}
 
     async def send(_: object) -> None:
         pass
 
-    scope = {"type": "http", "method": "GET", "path": "/", "query_string": b"", "headers": []}
+    scope = {"type": "http", "method": "GET", "path": path, "query_string": b"", "headers": []}
     asyncio.run(app(scope | {"client": ("127.0.0.1", 1)}, receive, send))
 
 
@@ -80,6 +82,25 @@ def test_an_exception_after_a_disconnect_stays_charged(node: str) -> None:
     with suppress(ClientDisconnect):
         request_and_disconnect(app)
     assert used(node, "basic", user) == [1]
+
+
+@pytest.mark.parametrize(
+    ("route", "path", "expected"),
+    [
+        ("/items", "/items", "/items"),
+        ("/items/", "/items/", "/items/"),
+        ("/orgs/{org}/keys", "/orgs/1/keys", "/orgs/1/keys"),
+        ("/users/{id}", "/users/7", "/users/7%0A"),
+    ],
+)
+def test_a_final_newline_counts_only_in_a_parameter(relay: Relay, route: str, path: str, expected: str) -> None:
+    app, lenient = FastAPI(), Route(route, lambda _: Response())
+    # As Starlette 0.47 compiles it.
+    lenient.path_regex = re.compile(lenient.path_regex.pattern.replace(r"\Z", "$"))
+    app.routes.append(lenient)
+    limit(app, relay.address, "basic", uuid4().hex)
+    request_and_disconnect(app, path + "\n")
+    assert relay.calls[0].attributes.items() >= {"path": expected, "route": route}.items()
 
 
 PROGRAM = """import leasehold, os, signal, sys

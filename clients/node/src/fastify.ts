@@ -9,6 +9,11 @@ export interface PluginOptions extends MiddlewareOptions<FastifyRequest> {
   hook?: "onRequest" | "preHandler";
 }
 
+/** Fastify's own type of `routerOptions` lacks this option. */
+interface RouterConfig {
+  useSemicolonDelimiter?: boolean;
+}
+
 /** Checks each request to the instance that registers it. */
 export const rateLimit: FastifyPluginAsync<PluginOptions> = async (app, { hook = "onRequest", ...options }) => {
   const gate = new Gate(options, pathAndRoute);
@@ -34,6 +39,14 @@ Object.assign(rateLimit, { [Symbol.for("skip-override")]: true });
 function pathAndRoute(request: FastifyRequest): { path: string; route?: string } {
   const declared = request.routeOptions.url;
   const route = declared && withBraces(declared);
-  const sent = declared && !/[:*]/.test(declared) ? declared : request.url.replace(/^https?:\/\/[^/]*|[?#].*/gi, "");
+  const sent = declared && !/[:*]/.test(declared) ? declared : routedPath(request);
   return { path: respell(sent, route).path, route };
+}
+
+function routedPath({ url, server }: FastifyRequest): string {
+  // Older routers take an asterisk for the first slash.
+  const path = url.replace(/^https?:\/\/[^/]*|^\*|[?#].*/gi, "");
+  const config: RouterConfig & { routerOptions?: object } = server.initialConfig;
+  const router: RouterConfig = config.routerOptions ?? {};
+  return config.useSemicolonDelimiter || router.useSemicolonDelimiter ? path.replace(/;.*/, "") : path;
 }

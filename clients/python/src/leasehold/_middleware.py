@@ -155,11 +155,15 @@ class Gate(Generic[R]):
                 self._client._warn("settling failed", error)
 
     def _attributes(self, incoming: Incoming, peer: str) -> Attributes:
-        method, path, route = incoming.method.upper(), incoming.path, incoming.route
+        method, route = incoming.method.upper(), incoming.route
+        # Waitress accepts a path without its first slash, and Werkzeug routes it.
+        path = "/" + incoming.path.removeprefix("/")
         if route:
-            path = path.rstrip("/") + ("/" if route.endswith("/") else "")
-            if path.lower().rstrip("\n") == route.lower():
+            if not route.endswith("}"):
                 # Python's `$` also matches before a final newline.
+                path = path.rstrip("\n")
+            path = path.rstrip("/") + ("/" if route.endswith("/") else "")
+            if path.lower() == route.lower():
                 path = route
         return {
             # Frameworks answer HEAD with the GET handler.

@@ -1,0 +1,40 @@
+// Routers that the shared application does not have. Takes the address of a server.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { test } from "node:test";
+import fastify, { type FastifyInstance } from "fastify";
+import { Client } from "leasehold";
+import { rateLimit } from "leasehold/fastify";
+
+/** Each id may be requested once. */
+async function statuses(app: FastifyInstance, urls: string[]): Promise<number[]> {
+  const addresses = String(process.argv[2]);
+  const client = new Client({ addresses, domain: "routes", onUnavailable: "deny", timeoutMs: 60_000 });
+  const user = randomUUID();
+  await app.register(rateLimit, { client, attributes: () => ({ user }) });
+  app.get("/users/:id", async () => "handled");
+  const result = [];
+  for (const url of urls) result.push((await app.inject(url)).statusCode);
+  return result;
+}
+
+test("a semicolon ends the path if the router says so", async () => {
+  const semicolon = { useSemicolonDelimiter: true, caseSensitive: true };
+  for (const options of [semicolon, { routerOptions: semicolon }]) {
+    assert.deepEqual(await statuses(fastify(options), ["/users/7", "/users/7;a/b"]), [200, 429]);
+  }
+});
+
+test("otherwise the path goes on after a semicolon", async () => {
+  const app = fastify().get("/users/:id/posts", async () => "handled");
+  assert.deepEqual(await statuses(app, ["/users/7", "/users/7;a/posts"]), [200, 200]);
+});
+
+test("an asterisk in place of the first slash is limited", async () => {
+  // The router of Fastify 5.2 routes this, and the installed one does not.
+  const app = fastify().addHook("onRequest", async ({ raw }) => {
+    raw.url = raw.url?.replace("/", "*");
+  });
+  assert.deepEqual(await statuses(app, ["/users/7", "/users/7"]), [200, 429]);
+});
