@@ -3,8 +3,10 @@
 import asyncio
 import re
 import signal
+import socket
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -149,3 +151,23 @@ def test_a_timeout_either_works_or_is_rejected(node: str) -> None:
     for timeout in (1e10, sys.maxsize):
         with pytest.raises(ValueError, match="timeout: .* at most 2147483"):
             Client(**options(node, "basic", timeout))
+
+
+def resolve_to(monkeypatch: pytest.MonkeyPatch, ports: list[int]) -> None:
+    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port)) for port in ports]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+
+
+def test_the_addresses_of_a_host_name_share_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    # With its queue full, the listener ignores further connections.
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
+        resolve_to(monkeypatch, [full.getsockname()[1]] * 100)
+        started = time.monotonic()
+        assert Client(**options("http://localhost", "basic", 0.1)).check({"user": "any"}).status == 503
+        assert time.monotonic() - started < 9
+
+
+def test_a_host_name_needs_only_one_address_that_listens(monkeypatch: pytest.MonkeyPatch, node: str, down: str) -> None:
+    resolve_to(monkeypatch, [int(address.rpartition(":")[2]) for address in (down, node)])
+    with Client(**options("http://localhost", "basic")) as client:
+        assert client.check({"user": uuid4().hex})

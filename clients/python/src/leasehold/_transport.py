@@ -119,7 +119,7 @@ class Pool:
                 connection.settimeout(_remaining(deadline))
                 connection.connect(to.unix)
             else:
-                connection = cleanup.enter_context(socket.create_connection((to.host, to.port), _remaining(deadline)))
+                connection = cleanup.enter_context(_connect_tcp(to.host, to.port, deadline))
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if to.tls:
                 connection.settimeout(_remaining(deadline))
@@ -238,6 +238,23 @@ async def _ticking_timeout(seconds: float) -> AsyncIterator[Callable[[], float]]
             yield lambda: seconds * ticks / TICKS
         finally:
             timer.cancel()
+
+
+def _connect_tcp(host: str, port: int, deadline: float) -> socket.socket:
+    """socket.create_connection would give each of the host's addresses the whole timeout."""
+    failure = OSError(f"{host} has no address")
+    for family, kind, protocol, _, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+        timeout = _remaining(deadline)
+        try:
+            with ExitStack() as cleanup:
+                connection = cleanup.enter_context(socket.socket(family, kind, protocol))
+                connection.settimeout(timeout)
+                connection.connect(address)
+                cleanup.pop_all()
+                return connection
+        except OSError as error:
+            failure = error
+    raise failure
 
 
 def _remaining(deadline: float) -> float:
