@@ -509,13 +509,13 @@ impl Connection<'_> {
                     Responder::Caller(oneshot::channel().0),
                 );
             }
-            if let Some((completed, took)) = completed {
+            if let Some((responder, outcome, took)) = completed {
                 // The gauge shows the distance to the configured node.
                 if via == StreamChoice::Primary {
                     self.shared.note_round_trip(took);
                 }
                 count(&self.shared.status.meters.answers, 1);
-                completed.responder.respond(completed.outcome);
+                responder.respond(outcome);
             }
         }
         Ok(())

@@ -132,13 +132,6 @@ fn grant(outcome: Outcome) -> Result<Grant, LeaseError> {
     }
 }
 
-/// A response that is ready to be delivered.
-#[derive(Debug)]
-pub(super) struct Completed {
-    pub(super) responder: Responder,
-    pub(super) outcome: Outcome,
-}
-
 impl PendingRequests {
     /// `session` must be random. It is used to generate request ids.
     pub(super) fn new(session: u128) -> Self {
@@ -311,13 +304,13 @@ impl PendingRequests {
         abandoned.rollback(acquired)
     }
 
-    /// Completes a request, and returns its response and latency. `None` if nobody waits for it.
+    /// Completes a request, and returns its responder, response and latency. `None` if nobody waits for it.
     pub(super) fn answered(
         &mut self,
         via: StreamChoice,
         answer: Answer,
         now: Instant,
-    ) -> Option<(Completed, Duration)> {
+    ) -> Option<(Responder, Outcome, Duration)> {
         let queue = self.queues.of(via);
         let sent = queue.in_flight.remove(&answer.tag)?;
         queue.silent_since = (!queue.in_flight.is_empty()).then_some(now);
@@ -341,7 +334,7 @@ impl PendingRequests {
                 OpenRequest { stage: Stage::Confirmed, ..open },
             );
         }
-        Some((Completed { responder: responder?, outcome }, now - sent))
+        Some((responder?, outcome, now - sent))
     }
 
     /// Returns the responders of expired requests, which may have been applied.
