@@ -167,7 +167,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         // The lease path may submit a check twice, which would record unconditional usage twice.
         let is_exact =
             acquire.id.is_some() || batch.limits.iter().any(|spec| spec.limit.operation().is_unconditional());
-        let is_leasable = |demand| self.leasable_cost_and_limit(demand, &batch.limits, terms).is_some();
+        let is_leasable = |demand| self.spendable_limit(demand, &batch.limits, terms).is_some();
         (!is_exact && acquire.demands.iter().any(is_leasable)).then_some(acquire)
     }
 

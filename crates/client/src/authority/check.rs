@@ -18,7 +18,7 @@ use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
 
 use super::decision::{cached_denial, lease_admission, wait_after_first_token, with_grant_undone};
-use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
+use super::{LeaseAuthority, NO_TIMESTAMP};
 use crate::Upstream;
 use crate::clock::TimeSince;
 use crate::holder::{CheckState, Spent, WaitResult};
@@ -240,10 +240,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                 }
                 continue;
             }
-            let is_leasable = self.leasable_cost_and_limit(demand, &batch.limits, terms).is_some();
-            let Some(limit) = limit_of(demand, &batch.limits, terms).filter(|_| is_leasable) else {
-                continue;
-            };
+            let Some(limit) = self.spendable_limit(demand, &batch.limits, terms) else { continue };
             // The denial of a counter's second demand does not say that the counter is empty.
             let is_first = || demands[..index].iter().all(|earlier| earlier.key != demand.key);
             // A refused flood's leases would take the last tokens from other callers.
@@ -277,9 +274,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         };
         let now = self.holder.now();
         for (decided, demand) in partial.decided.iter_mut().zip(demands) {
-            let cost =
-                self.holder.has_cell(demand.key).then(|| self.leased_cost(demand, limits, terms)).flatten();
-            let Some((cost, (spec, _))) = cost.zip(limit_of(demand, limits, terms)) else { continue };
+            let limit = self.holder.has_cell(demand.key).then(|| self.leasable_limit(demand, limits, terms));
+            let Some((spec, _)) = limit.flatten() else { continue };
+            let cost = demand.ask.max;
             let Some((spent, lease)) = self.holder.spend_pinned(demand.key, cost, now) else { continue };
             partial.pinned.extend(lease.map(|lease| Pinned { key: demand.key, units: cost, lease }));
             *decided = match spent {
@@ -336,8 +333,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         limits: &[LimitSpec],
         terms: &[LeaseSettings],
     ) -> Option<(Decision, Source)> {
-        let cost = self.holder.has_cell(demand.key).then(|| self.leased_cost(demand, limits, terms))??;
-        let (spec, _) = limit_of(demand, limits, terms)?;
+        let (spec, _) =
+            self.holder.has_cell(demand.key).then(|| self.leasable_limit(demand, limits, terms))??;
+        let cost = demand.ask.max;
         match self.holder.spend(demand.key, 0, self.holder.now())? {
             Spent::Taken { left, estimate, .. } if left >= cost.max(1) => {
                 Some(lease_admission(&spec.limit, cost, left - cost, estimate))

@@ -58,8 +58,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             (&Demand { limit: 0, ..*demand }, slice::from_ref(&check), slice::from_ref(terms));
         let has_cached_denial =
             || self.peek(demand, limits, terms).is_some_and(|(decision, _)| !decision.allowed);
-        (self.leasable_cost_and_limit(demand, limits, terms).is_some() && !has_cached_denial())
-            .then_some(check)
+        (self.spendable_limit(demand, limits, terms).is_some() && !has_cached_denial()).then_some(check)
     }
 
     /// The proposal's counts in groups that are independent of each other, if a lease may pay any.

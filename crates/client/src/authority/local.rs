@@ -42,8 +42,8 @@ impl<U: Upstream> LeaseAuthority<U> {
         terms: &LeaseSettings,
     ) -> Option<(Decision, Source)> {
         let demand = Demand { limit: 0, ..*demand };
-        self.leasable_cost_and_limit(&demand, slice::from_ref(spec), slice::from_ref(terms))
-            .and_then(|(cost, limit)| self.spend_one(demand.key, limit, cost))
+        self.spendable_limit(&demand, slice::from_ref(spec), slice::from_ref(terms))
+            .and_then(|_| self.spend_one(demand.key, &spec.limit, demand.ask.max))
             .or_else(|| Some((self.ask_local_owner(demand, spec, terms)?, Source::Owner)))
     }
 
@@ -99,13 +99,14 @@ impl<U: Upstream> LeaseAuthority<U> {
         let now = self.holder.now();
         let mut spent: SmallVec<[_; 2]> = SmallVec::new();
         for demand in demands {
-            let Some((cost, limit)) = self.leasable_cost_and_limit(demand, limits, terms) else { break };
+            let Some((spec, _)) = self.spendable_limit(demand, limits, terms) else { break };
             let Some(Spent::Taken { left, is_running_low, generation, estimate }) =
-                self.holder.spend(demand.key, cost, now)
+                self.holder.spend(demand.key, demand.ask.max, now)
             else {
                 break;
             };
-            spent.push((lease_admission(limit, cost, left, estimate), generation, is_running_low));
+            let decided = lease_admission(&spec.limit, demand.ask.max, left, estimate);
+            spent.push((decided, generation, is_running_low));
         }
         if spent.len() < demands.len() {
             for (demand, (_, generation, _)) in demands.iter().zip(spent) {
@@ -122,16 +123,5 @@ impl<U: Upstream> LeaseAuthority<U> {
             }
         }
         Some(LocalReply::new(true, spent.iter().map(|(decided, ..)| *decided)))
-    }
-
-    /// The units of a demand that a lease may pay, and its limit.
-    pub(super) fn leasable_cost_and_limit<'a>(
-        &self,
-        demand: &Demand,
-        limits: &'a [LimitSpec],
-        terms: &'a [LeaseSettings],
-    ) -> Option<(u64, &'a Limit)> {
-        let cost = self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0)?;
-        Some((cost, &limit_of(demand, limits, terms)?.0.limit))
     }
 }

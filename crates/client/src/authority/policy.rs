@@ -45,18 +45,28 @@ impl<U: Upstream> LeaseAuthority<U> {
         demand.shadow && RefillSpeed::of(limit) == RefillSpeed::Slow && self.upstream().is_near(demand.key)
     }
 
-    /// The demand's cost, if a lease may pay it: it must be a fixed number of tokens, not a range.
-    pub(super) fn leased_cost(
+    /// The demand's limit and lease settings, if a lease may decide it: its cost must be a fixed number of tokens, not a range.
+    pub(super) fn leasable_limit<'a>(
         &self,
         demand: &Demand,
-        limits: &[LimitSpec],
-        terms: &[LeaseSettings],
-    ) -> Option<u64> {
+        limits: &'a [LimitSpec],
+        terms: &'a [LeaseSettings],
+    ) -> Option<(&'a LimitSpec, &'a LeaseSettings)> {
         let (spec, terms) = limit_of(demand, limits, terms)?;
         let cost = demand.ask.max;
         // A cost above the capacity goes to the owner, which answers that it can never succeed.
         let fits = demand.ask.min == cost && cost <= spec.limit.cap();
-        (fits && self.is_leasable(demand.key, &spec.limit, terms)).then_some(cost)
+        (fits && self.is_leasable(demand.key, &spec.limit, terms)).then_some((spec, terms))
+    }
+
+    /// As [`Self::leasable_limit`], but `None` for a cost of 0, which spends nothing.
+    pub(super) fn spendable_limit<'a>(
+        &self,
+        demand: &Demand,
+        limits: &'a [LimitSpec],
+        terms: &'a [LeaseSettings],
+    ) -> Option<(&'a LimitSpec, &'a LeaseSettings)> {
+        self.leasable_limit(demand, limits, terms).filter(|_| demand.ask.max > 0)
     }
 
     /// The only demand of a leasable acquire, if it is to wait for a lease rather than go to its owner.
@@ -106,19 +116,14 @@ impl<U: Upstream> LeaseAuthority<U> {
         Proposal { batch, terms }: &Proposal,
         demands_in_request: usize,
     ) {
-        if let Some((cost, limit)) = self.leasable_cost_and_limit(demand, &batch.limits, terms)
-            && let Some((spec, terms)) = limit_of(demand, &batch.limits, terms)
+        if let Some((spec, terms)) = self.spendable_limit(demand, &batch.limits, terms)
             && self.upstream().is_near(demand.key)
         {
             // The lease's reply corrects the guess that an unknown counter is full.
             let CounterEstimate { beside, reset_after } = self.holder.estimate(demand.key, self.holder.now());
-            let remaining = if self.holder.has_cell(demand.key) { beside } else { limit.cap() };
-            self.record_demand(
-                demand,
-                (spec, terms),
-                &admission(limit, cost, remaining, reset_after),
-                demands_in_request,
-            );
+            let remaining = if self.holder.has_cell(demand.key) { beside } else { spec.limit.cap() };
+            let decision = admission(&spec.limit, demand.ask.max, remaining, reset_after);
+            self.record_demand(demand, (spec, terms), &decision, demands_in_request);
         }
     }
 
