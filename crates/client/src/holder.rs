@@ -25,15 +25,16 @@ use leasehold_lease::{
 use leasehold_limit::Decision;
 use leasehold_model::{BootTime, Key, Nanos};
 use leasehold_shard::{LimitSpec, Refusal};
+use parking_lot::MutexGuard;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::reserves::Reserves;
-use crate::{AnswerSender, Clock, Upstream};
+use crate::{AnswerSender, Clock, Grant, LeaseError, Upstream};
 pub(crate) use children::SubLeaseState;
 use fallback_slots::SlotRequests;
-use stripe::{Effects, Stripe, StripeState};
+use stripe::{Stripe, StripeState};
 pub(crate) use wait::Wait;
 
 /// Separately locked wallets. Far more than cores, to keep contention rare, but few enough to scan for the next timer.
@@ -180,7 +181,10 @@ impl<U: Upstream> Holder<U> {
 
     /// Reports that a cell is running low. Skipped if the stripe is locked, because the lock's holder will notice too.
     pub(crate) fn report_low_water(&self, key: Key, now: BootTime) {
-        self.shared.try_with_wallet_of(key, now, |wallet| wallet.handle_low_water(key, now));
+        let stripe = Shared::<U>::stripe_of(key);
+        let Some(mut state) = self.shared.stripes[stripe].try_lock() else { return };
+        state.wallet.handle_low_water(key, now);
+        self.shared.unlock_and_run_effects(stripe, state, now, None);
     }
 
     /// The slow path for a check that the cell could not serve.
@@ -395,36 +399,26 @@ impl<U: Upstream> Shared<U> {
     }
 
     /// Runs `with` under the lock of the key's stripe, then runs the resulting effects.
-    fn with_stripe_of<R>(
-        &self,
-        key: Key,
-        now: BootTime,
-        with: impl FnOnce(&mut stripe::StripeState) -> R,
-    ) -> R {
+    fn with_stripe_of<R>(&self, key: Key, now: BootTime, with: impl FnOnce(&mut StripeState) -> R) -> R {
         self.with_stripe(Self::stripe_of(key), now, with)
     }
 
-    fn with_stripe<R>(
-        &self,
-        stripe: usize,
-        now: BootTime,
-        with: impl FnOnce(&mut stripe::StripeState) -> R,
-    ) -> R {
-        let mut effects = Effects::default();
+    fn with_stripe<R>(&self, stripe: usize, now: BootTime, with: impl FnOnce(&mut StripeState) -> R) -> R {
         let mut state = self.stripes[stripe].lock();
         let result = with(&mut state);
-        state.collect_effects(now, None, &mut effects);
-        self.stripes[stripe].unlock(state);
-        self.run_effects(effects);
+        self.unlock_and_run_effects(stripe, state, now, None);
         result
     }
 
-    fn try_with_wallet_of(&self, key: Key, now: BootTime, with: impl FnOnce(&mut Wallet<LeasePolicy>)) {
-        let stripe = Self::stripe_of(key);
-        let Some(mut state) = self.stripes[stripe].try_lock() else { return };
-        let mut effects = Effects::default();
-        with(&mut state.wallet);
-        state.collect_effects(now, None, &mut effects);
+    /// Ends a change of a wallet. `outcome` is the upstream response that caused it, if any.
+    fn unlock_and_run_effects(
+        &self,
+        stripe: usize,
+        mut state: MutexGuard<'_, StripeState>,
+        now: BootTime,
+        outcome: Option<&Result<Grant, LeaseError>>,
+    ) {
+        let effects = state.collect_effects(now, outcome);
         self.stripes[stripe].unlock(state);
         self.run_effects(effects);
     }

@@ -79,7 +79,6 @@ impl<U: Upstream> Shared<U> {
             return;
         };
         let now = self.clock.boot();
-        let mut effects = Effects::default();
         let mut state = self.stripes[number].lock();
         match outcome {
             Ok(grant) => {
@@ -89,9 +88,7 @@ impl<U: Upstream> Shared<U> {
             // The wallet retries on its own timer.
             Err(LeaseError::Unreachable) => {}
         }
-        state.collect_effects(now, Some(outcome), &mut effects);
-        self.stripes[number].unlock(state);
-        self.run_effects(effects);
+        self.unlock_and_run_effects(number, state, now, Some(outcome));
     }
 
     /// Sends the requests and replies that a wallet has produced. Call this after unlocking its stripe.

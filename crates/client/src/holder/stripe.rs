@@ -134,11 +134,11 @@ impl StripeState {
         &mut self,
         now: BootTime,
         outcome: Option<&Result<Grant, LeaseError>>,
-        effects: &mut Effects,
-    ) {
+    ) -> Effects {
+        let mut effects = Effects::default();
         loop {
             while let Some(event) = self.wallet.poll_event() {
-                self.handle_event(event, outcome, effects);
+                self.handle_event(event, outcome, &mut effects);
             }
             let Some(outgoing) = self.wallet.poll_request(now) else { break };
             let is_resend = outgoing.again;
@@ -159,6 +159,7 @@ impl StripeState {
             effects.has_returned_all = true;
         }
         effects.due = self.wallet.next_deadline();
+        effects
     }
 
     fn handle_event(
