@@ -16,7 +16,6 @@ mod redirector;
 mod relay;
 mod rule_messages;
 mod stream;
-mod sub_leaser;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -43,7 +42,6 @@ pub(crate) use meters::SidecarStreamMeters;
 pub(crate) use names::{EdgeNames, printable_name};
 pub use owners::{HomeShards, Owners};
 use relay::Relay;
-pub(crate) use sub_leaser::{NoSubLeases, SubLeaseRequest, SubLeaser};
 
 /// Concurrent streams, at about 50 KB each when idle. At the limit, a sidecar is told to try another node.
 const STREAMS_MAX: usize = 4 << 10;
@@ -86,9 +84,9 @@ impl NodeInfo {
 
 /// The gRPC service for sidecar streams. Clones share their state.
 #[derive(Debug)]
-pub(crate) struct LeaseService<O, L>(Arc<Shared<O, L>>);
+pub(crate) struct LeaseService<O>(Arc<Shared<O>>);
 
-impl<O, L> Clone for LeaseService<O, L> {
+impl<O> Clone for LeaseService<O> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
@@ -96,10 +94,11 @@ impl<O, L> Clone for LeaseService<O, L> {
 
 /// State shared by all streams.
 #[derive(Debug)]
-struct Shared<O, L> {
+struct Shared<O> {
     node_info: NodeInfo,
     owners: Arc<O>,
-    sub_leaser: L,
+    /// `None` if the node holds no leases, so that every request goes to its owner.
+    broker: Option<Broker>,
     relay: Relay,
     /// The latest of [`Owners::leaders`].
     leaders: watch::Sender<Vec<Option<NodeId>>>,
@@ -119,12 +118,12 @@ struct Shared<O, L> {
     draining: CancellationToken,
 }
 
-impl<O: Owners, L: SubLeaser> LeaseService<O, L> {
-    /// Requests go to `owners`, unless `sub_leaser` serves them. `telemetry` receives the metrics, sidecar names and hot keys.
+impl<O: Owners> LeaseService<O> {
+    /// Requests go to `owners`, unless `broker` serves them. `telemetry` receives the metrics, sidecar names and hot keys.
     pub(crate) fn new(
         node_info: NodeInfo,
         owners: Arc<O>,
-        sub_leaser: L,
+        broker: Option<Broker>,
         rules: Arc<RulesInForce>,
         telemetry: (Arc<SidecarStreamMeters>, Arc<EdgeNames>, Arc<TopKeys>),
         draining: CancellationToken,
@@ -133,7 +132,7 @@ impl<O: Owners, L: SubLeaser> LeaseService<O, L> {
         Self(Arc::new(Shared {
             node_info,
             owners,
-            sub_leaser,
+            broker,
             relay: Relay::default(),
             leaders: watch::Sender::default(),
             became_slow: watch::Sender::default(),
@@ -151,9 +150,9 @@ impl<O: Owners, L: SubLeaser> LeaseService<O, L> {
 
     /// Passes the owners' notices on to lease holders until `stop`.
     pub(crate) async fn relay_notices(self, stop: CancellationToken) {
-        let Shared { owners, sub_leaser, relay, .. } = &*self.0;
+        let Shared { owners, broker, relay, .. } = &*self.0;
         if let Some(Some(notices)) = stop.run_until_cancelled(owners.notices()).await {
-            stop.run_until_cancelled(relay.run(notices, sub_leaser)).await;
+            stop.run_until_cancelled(relay.run(notices, broker.as_ref())).await;
         }
     }
 
@@ -199,7 +198,7 @@ impl<O: Owners, L: SubLeaser> LeaseService<O, L> {
 }
 
 #[tonic::async_trait]
-impl<O: Owners, L: SubLeaser> lease_service_server::LeaseService for LeaseService<O, L> {
+impl<O: Owners> lease_service_server::LeaseService for LeaseService<O> {
     type LeaseStream = ResponseStream;
 
     async fn lease(

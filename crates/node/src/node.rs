@@ -26,7 +26,7 @@ use crate::authority::{LocalAuthority, NodeAuthority, NodeLeases};
 use crate::boot::{self, StartError};
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
-use crate::lease_service::{Broker, LeaseService, NoSubLeases, NodeInfo, Owners, SubLeaser};
+use crate::lease_service::{Broker, LeaseService, NodeInfo, Owners};
 use crate::rules::{self, ControlWatcher, FileRules, RuleFileWatcher, RuleStore, RulesInForce};
 use crate::{StartOptions, clock};
 
@@ -164,8 +164,7 @@ impl Node {
         let ports = Ports::bind(&config).await?;
         // Set readiness first, so that connections already in the accept queue find a ready node.
         core.readiness_gate.set(Readiness::Ready);
-        let node =
-            Self::serve(&config, options, ports, &core, &security, (boot::node_info(&config), NoSubLeases));
+        let node = Self::serve(&config, options, ports, &core, &security, (boot::node_info(&config), None));
         spawn_tracked(&node.background, watch.run(node.stop.clone()));
         spawn_tracked(&node.background, EventRecorder::new(&core).run(node.stop.clone()));
         let version = rules.in_force().version();
@@ -249,14 +248,14 @@ impl Node {
         ports: Ports,
         core: &Arc<Core<A>>,
         security: &Security,
-        (node_info, sub_leaser): (NodeInfo, impl SubLeaser),
+        (node_info, broker): (NodeInfo, Option<Broker>),
     ) -> Self {
         let stop = CancellationToken::new();
         let draining = stop.child_token();
         let leases = LeaseService::new(
             node_info,
             Arc::clone(&core.authority),
-            sub_leaser,
+            broker,
             Arc::clone(&core.rules),
             (core.metrics.sidecar_streams(), Arc::clone(&core.edge_names), Arc::clone(&core.top_keys)),
             draining.clone(),

@@ -10,14 +10,14 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 pub use crate::lease_service::{HomeShards, Owners, Requests, ResponseStream};
-use crate::lease_service::{LeaseService, NoSubLeases, NodeInfo};
+use crate::lease_service::{LeaseService, NodeInfo};
 use crate::metrics::Metrics;
 use crate::rules::RulesInForce;
 
 /// Serves sidecars' streams from the given [`Owners`].
 #[derive(Debug)]
 pub struct SimulatedService<O> {
-    service: LeaseService<O, NoSubLeases>,
+    service: LeaseService<O>,
     rules: Arc<RulesInForce>,
     draining: CancellationToken,
 }
@@ -34,7 +34,7 @@ impl<O: Owners> SimulatedService<O> {
         let service = LeaseService::new(
             NodeInfo { node, name: node.to_string(), region, allows_reset: true },
             Arc::new(owners),
-            NoSubLeases,
+            None,
             Arc::clone(&rules),
             telemetry,
             draining.clone(),

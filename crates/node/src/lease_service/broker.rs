@@ -12,15 +12,15 @@ use std::sync::Arc;
 use leasehold_client::{LeaseError, UpstreamRequest};
 use leasehold_cluster::{Cluster, Phase};
 use leasehold_decide::LeaseSettings;
+use leasehold_lease::LeaseRequest;
 use leasehold_lease::recall::Notice;
 use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
-use leasehold_model::Key;
-use leasehold_shard::Settled;
+use leasehold_model::{Key, RequestId};
+use leasehold_shard::{LimitSpec, Settled};
 use leasehold_wire::lease::{Outcome, UndecidedReason};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{SubLeaseRequest, SubLeaser};
 use crate::authority::{ClusterAuthority, NodeLeases};
 
 /// A placeholder: the wallet passes a rule's lease settings along with each request, but the
@@ -34,10 +34,19 @@ const UNUSED_SETTINGS: LeaseSettings = LeaseSettings {
     edges: 0,
 };
 
+/// A sidecar's request for a sub-lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SubLeaseRequest {
+    /// The idempotency key.
+    pub(super) id: RequestId,
+    pub(super) spec: LimitSpec,
+    pub(super) ask: LeaseRequest,
+}
+
 /// Serves sidecars' lease requests for remote counters from the node's own leases.
 #[derive(Debug)]
 pub(crate) struct Broker {
-    leases: Option<Arc<NodeLeases>>,
+    leases: Arc<NodeLeases>,
     cluster: Cluster,
     phase: watch::Receiver<Phase>,
     /// This node's region. If it is empty, no owner counts as remote.
@@ -45,10 +54,10 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    /// Sub-leases from the leases of `authority`.
-    pub(crate) fn new(authority: &ClusterAuthority, region: String) -> Self {
+    /// Sub-leases from the leases of `authority`. `None` if it takes none.
+    pub(crate) fn new(authority: &ClusterAuthority, region: String) -> Option<Self> {
         let cluster = authority.cluster().clone();
-        Self { leases: authority.leases().cloned(), phase: cluster.phase(), cluster, region }
+        Some(Self { leases: Arc::clone(authority.leases()?), phase: cluster.phase(), cluster, region })
     }
 
     /// Whether the counter's owner is in another region, or `None` if that is unknown.
@@ -61,19 +70,17 @@ impl Broker {
         let region = &control.nodes().get(&leader)?.region;
         Some(!region.is_empty() && **region != *self.region)
     }
-}
 
-impl SubLeaser for Broker {
-    fn is_broker_for(&self, key: Key, scope: Scope) -> bool {
-        let is_eligible = self.leases.is_some() && scope == Scope::Global && !self.region.is_empty();
-        is_eligible && self.is_remote(key) == Some(true)
+    /// Whether lease requests for this counter are answered here rather than by its owner.
+    pub(super) fn is_broker_for(&self, key: Key, scope: Scope) -> bool {
+        scope == Scope::Global && !self.region.is_empty() && self.is_remote(key) == Some(true)
     }
 
-    async fn sub_lease(&self, ask: SubLeaseRequest, deadline: Instant) -> Outcome {
+    /// Answers a lease request by `deadline`. It is idempotent.
+    pub(super) async fn sub_lease(&self, ask: SubLeaseRequest, deadline: Instant) -> Outcome {
         let SubLeaseRequest { id, spec, ask } = ask;
-        let Some(leases) = &self.leases else { return Outcome::Unanswered(UndecidedReason::Unreachable) };
         let ask = UpstreamRequest { id, spec: Arc::new(spec), terms: UNUSED_SETTINGS, ask };
-        match leases.sub_lease(ask, deadline).await {
+        match self.leases.sub_lease(ask, deadline).await {
             // `slot_parts: 1`: the holder gets the whole share of its fallback slot.
             Ok(leased) => Outcome::Leased { leased, slot_parts: 1 },
             Err(LeaseError::Unreachable) => Outcome::Unanswered(UndecidedReason::Unreachable),
@@ -82,13 +89,13 @@ impl SubLeaser for Broker {
         }
     }
 
-    fn notify(&self, notice: Notice) -> Vec<Notice> {
-        self.leases.as_ref().map_or_else(Vec::new, |leases| leases.notify(notice))
+    /// Applies a notice to the node's own leases, and returns the recalls of their sub-leases.
+    pub(super) fn notify(&self, notice: Notice) -> Vec<Notice> {
+        self.leases.notify(notice)
     }
 
-    fn acknowledge(&self, settled: Settled) {
-        if let Some(leases) = &self.leases {
-            leases.child_settled(settled);
-        }
+    /// Records that a session will retry no request below a sequence number.
+    pub(super) fn acknowledge(&self, settled: Settled) {
+        self.leases.child_settled(settled);
     }
 }

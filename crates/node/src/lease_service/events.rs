@@ -26,10 +26,10 @@ pub(super) enum Event {
     Disconnected,
 }
 
-pub(super) fn subscribe<'a, O, L>(
-    shared: &Shared<O, L>,
+pub(super) fn subscribe<'a, O>(
+    shared: &Shared<O>,
     responses: &'a Responses,
-) -> impl Stream<Item = Event> + Unpin + use<'a, O, L> {
+) -> impl Stream<Item = Event> + Unpin + use<'a, O> {
     let mut leaders = shared.leaders.subscribe();
     if !leaders.borrow().is_empty() {
         leaders.mark_changed();

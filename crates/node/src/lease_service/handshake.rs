@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::allowed_domains::AllowedDomains;
 use super::stream::{Responses, Role, SidecarStream, malformed};
-use super::{IN_FLIGHT_PER_STREAM_MAX, NodeInfo, Owners, Requests, Shared, SubLeaser};
+use super::{IN_FLIGHT_PER_STREAM_MAX, NodeInfo, Owners, Requests, Shared};
 
 /// How long a sidecar may take to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,16 +23,16 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A new sidecar stream, before its `Hello` has arrived.
-pub(super) struct Handshake<O, L> {
-    shared: Arc<Shared<O, L>>,
+pub(super) struct Handshake<O> {
+    shared: Arc<Shared<O>>,
     allowed_domains: AllowedDomains,
     requests: Requests,
     responses: Responses,
 }
 
-impl<O: Owners, L: SubLeaser> Handshake<O, L> {
+impl<O: Owners> Handshake<O> {
     pub(super) const fn new(
-        shared: Arc<Shared<O, L>>,
+        shared: Arc<Shared<O>>,
         allowed_domains: AllowedDomains,
         requests: Requests,
         responses: Responses,

@@ -8,7 +8,7 @@ use leasehold_model::{Key, RequestId, RulesVersion};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refund, Reset, Settled, limit_index};
 use leasehold_wire::lease::{BatchedRequest, RequestKind, RequestedLimit};
 
-use super::SubLeaseRequest;
+use super::broker::SubLeaseRequest;
 
 /// Sessions that one stream remembers. A sidecar has one for each lock stripe of its wallet, and
 /// starts another whenever it loses a stream. At the bound all are forgotten, and those in use are

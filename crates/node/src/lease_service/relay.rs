@@ -13,7 +13,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, sleep_until};
 
-use super::SubLeaser;
+use super::Broker;
 
 /// Notices in each queue here, and so in one message. A credit lost beyond it leaves a cached denial to expire.
 pub(super) const NOTICES_MAX: usize = 4 << 10;
@@ -51,7 +51,7 @@ impl Relay {
     }
 
     /// Relays until the owners are gone.
-    pub(super) async fn run(&self, mut notices: broadcast::Receiver<Notice>, sub_leaser: &impl SubLeaser) {
+    pub(super) async fn run(&self, mut notices: broadcast::Receiver<Notice>, broker: Option<&Broker>) {
         let mut repeats = VecDeque::<(Instant, Notice)>::new();
         loop {
             let due = repeats.front().map(|&(due, _)| due);
@@ -75,7 +75,8 @@ impl Relay {
                 }
             };
             // Notify the broker first, or its sidecars could fetch the stale denial from it again.
-            sub_leaser.notify(notice).into_iter().chain([notice]).for_each(|notice| self.send(notice));
+            let recalls = broker.map_or_else(Vec::new, |broker| broker.notify(notice));
+            recalls.into_iter().chain([notice]).for_each(|notice| self.send(notice));
         }
     }
 
@@ -103,7 +104,6 @@ mod tests {
     use leasehold_model::Key;
 
     use super::*;
-    use crate::lease_service::NoSubLeases;
 
     #[tokio::test(start_paused = true)]
     async fn a_recall_reaches_its_holder_and_a_credit_reaches_everybody_twice_and_after_a_reconnect() {
@@ -116,7 +116,7 @@ mod tests {
             (Notice::Recall { key: Key::MIN, holder: EdgeId(1) }, Notice::Credit { key_high: 7 });
         owner.send(recall).unwrap();
         owner.send(credit).unwrap();
-        tokio::time::timeout(Duration::from_secs(1), relay.run(notices, &NoSubLeases)).await.unwrap_err();
+        tokio::time::timeout(Duration::from_secs(1), relay.run(notices, None)).await.unwrap_err();
         let all =
             |mut queue: mpsc::Receiver<_>| std::iter::from_fn(|| queue.try_recv().ok()).collect::<Vec<_>>();
         assert_eq!(all(holder), [recall, credit, credit]);

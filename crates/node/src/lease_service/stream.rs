@@ -36,7 +36,7 @@ use super::plan::{Planner, SettledSessions, Work, as_single_counter_check};
 use super::redirector::Redirector;
 use super::relay::NOTICES_MAX;
 use super::rule_messages::RuleMessages;
-use super::{IN_FLIGHT_PER_STREAM_MAX, Owners, Requests, Shared, SubLeaser, TIMEOUT_MAX};
+use super::{IN_FLIGHT_PER_STREAM_MAX, Owners, Requests, Shared, TIMEOUT_MAX};
 
 /// The responses plus their per-counter results in one message. It stays far below a sidecar's limit on message size.
 const MESSAGE_WEIGHT_MAX: usize = 8 << 10;
@@ -61,8 +61,8 @@ pub(super) fn malformed(error: LeaseProtoError) -> Status {
 }
 
 /// The state of one sidecar stream: its requests in flight and its unsent messages.
-pub(super) struct SidecarStream<O, L> {
-    shared: Arc<Shared<O, L>>,
+pub(super) struct SidecarStream<O> {
+    shared: Arc<Shared<O>>,
     allowed_domains: AllowedDomains,
     edge: EdgeId,
     sessions: SettledSessions,
@@ -92,9 +92,9 @@ pub(super) struct SidecarStream<O, L> {
     requests_ended: bool,
 }
 
-impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
+impl<O: Owners> SidecarStream<O> {
     pub(super) fn new(
-        shared: Arc<Shared<O, L>>,
+        shared: Arc<Shared<O>>,
         mut allowed_domains: AllowedDomains,
         hello: &Hello,
         role: Role,
@@ -228,7 +228,9 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
         }
         for settled in &asks.settled {
             self.sessions.acknowledge(*settled);
-            self.shared.sub_leaser.acknowledge(*settled);
+            if let Some(broker) = &self.shared.broker {
+                broker.acknowledge(*settled);
+            }
         }
         let count = asks.asks.len();
         if self.pending + count > IN_FLIGHT_PER_STREAM_MAX {
@@ -266,12 +268,13 @@ impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
     }
 
     fn start_work(&mut self, asks: RequestBatch, permits: Arc<OwnedSemaphorePermit>) {
+        let broker = self.shared.broker.as_ref();
         let planner = Planner {
             edge: self.edge,
             limits: &asks.limits,
             sessions: &self.sessions,
             allows_reset: self.shared.node_info.allows_reset,
-            is_broker_for: &|key, scope| self.shared.sub_leaser.is_broker_for(key, scope),
+            is_broker_for: &|key, scope| broker.is_some_and(|broker| broker.is_broker_for(key, scope)),
         };
         let now = Instant::now();
         for BatchedRequest { tag, id, budget, trace, what } in asks.asks {
@@ -380,17 +383,16 @@ fn weight(outcome: &Outcome) -> usize {
     }
 }
 
-async fn execute<O: Owners, L: SubLeaser>(
-    shared: &Shared<O, L>,
-    work: Option<Work>,
-    deadline: Instant,
-) -> Outcome {
+async fn execute<O: Owners>(shared: &Shared<O>, work: Option<Work>, deadline: Instant) -> Outcome {
     let reply = match work {
         Some(Work::Apply(batch)) => {
             shared.owners.apply(batch, deadline).await.map(|mut replies| replies.pop())
         }
         Some(Work::Preview(limits, acquire)) => shared.owners.peek(limits, acquire, deadline).await.map(Some),
-        Some(Work::SubLease(ask)) => return shared.sub_leaser.sub_lease(ask, deadline).await,
+        Some(Work::SubLease(ask)) => {
+            let broker = shared.broker.as_ref().expect("a sub-lease is planned only with a broker");
+            return broker.sub_lease(ask, deadline).await;
+        }
         None => return Outcome::Refused(Refusal::Malformed),
     };
     match reply {
