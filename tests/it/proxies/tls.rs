@@ -14,7 +14,7 @@ use super::proxy::{Config, Kind, Proxy};
 const FAILURES: &str = r#"leasehold_tls_handshake_failures_total{reason="protocol_version"}"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn envoy_checks_over_mtls_and_the_node_reports_a_tls_1_2_client() {
+async fn envoy_checks_over_mtls_needs_tls_1_3_and_picks_up_a_renewed_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let command = |line: &str| {
         let mut command = Command::new(leasehold());
@@ -35,8 +35,14 @@ async fn envoy_checks_over_mtls_and_the_node_reports_a_tls_1_2_client() {
 
     let text = example("envoy/envoy.yaml") + &example("envoy/tls.yaml");
     let text = with_addresses(&text, ", port_value: ", &addresses[..1]);
-    let config =
-        || Config::envoy(text.clone()).replace("certs/", &format!("{}/certs/", folder.path().display()));
+    let root = folder.path().display();
+    let certs = format!("{root}/certs/");
+    let secret = example("envoy/certificate.yaml").replace("certs/", &certs);
+    fs::write(folder.path().join("certificate.yaml"), secret).unwrap();
+    let config = || {
+        let config = Config::envoy(text.clone()).replace("certs/", &certs);
+        config.replace("./certificate.yaml", &format!("{root}/certificate.yaml"))
+    };
     let Some(proxy) = Proxy::start(vec![config()]).await else { return };
     assert_eq!(Client::new(&proxy).admitted_of(5, "/login").await, LOGIN_BURST);
     assert_eq!(Http::new(admin).get("/metrics").await.metric(FAILURES), 0);
@@ -48,4 +54,18 @@ async fn envoy_checks_over_mtls_and_the_node_reports_a_tls_1_2_client() {
     let failures = Http::new(admin).get("/metrics").await.metric(FAILURES);
     let warnings = node.printed().matches("TLS handshake failed").count();
     assert!((warnings as u64) < failures, "{warnings} warnings for {failures} failures");
+
+    // The node rejects another CA's certificate as it does an expired one.
+    let other = tempfile::tempdir().unwrap();
+    let issue = "leasehold certs issue edge envoy --domain envoy --force";
+    for line in ["leasehold certs init --cluster example", issue] {
+        assert!(command(line).current_dir(other.path()).output().unwrap().status.success(), "{line}");
+    }
+    for file in ["certs/edge-envoy.pem", "certs/edge-envoy.key"] {
+        fs::copy(other.path().join(file), folder.path().join(file)).unwrap();
+    }
+    let proxy = Proxy::start(vec![config()]).await.unwrap();
+    assert_eq!(Client::new(&proxy).admitted_of(5, "/login").await, 5, "Envoy fails open");
+    assert!(command(issue).output().unwrap().status.success());
+    Client::new(&proxy).repeat_until("/login", |outcome| outcome.status == 429).await;
 }
