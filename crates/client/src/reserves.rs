@@ -67,9 +67,8 @@ impl Reserves {
             self.shards.lock().clear();
         }
         let mut arrivals = self.arrivals.lock();
-        let rules = book.domains.values().flat_map(|domain| &domain.rules);
         let with_arrival = |version| (version, arrivals.get(&version).copied().unwrap_or(now));
-        *arrivals = rules.map(|rule| book.reserve_version(rule)).map(with_arrival).collect();
+        *arrivals = book.reserve_versions().into_iter().map(with_arrival).collect();
     }
 
     /// Since when owners have kept back the reserve of this version, at the latest.

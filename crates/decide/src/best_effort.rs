@@ -266,7 +266,7 @@ impl BestEffortCounters {
 }
 
 /// Inserts into the recent one of two generations. When that is full, the older one is forgotten.
-fn remember<K: Ord, V>(generations: &Mutex<[BTreeMap<K, V>; 2]>, key: K, value: V) {
+pub(crate) fn remember<K: Ord, V>(generations: &Mutex<[BTreeMap<K, V>; 2]>, key: K, value: V) {
     let [recent, older] = &mut *generations.lock();
     if recent.len() >= REMEMBERED_MAX {
         *older = mem::take(recent);

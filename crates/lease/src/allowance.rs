@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use leasehold_limit::{Algorithm, CalendarUnit, Decision, Limit, Share, State, TokenRequest, Window};
+use leasehold_limit::{Algorithm, CalendarUnit, Decision, Limit, Share, State, TokenRequest, Window, Zone};
 use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{BootTime, Key, Nanos, Stamp};
 
@@ -28,7 +28,7 @@ fn limit_for_share(limit: &Limit, share: Share) -> Option<Limit> {
     let spans = match scaled.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => return Some(scaled),
         Algorithm::Shaper { .. } => return None,
-        Algorithm::FixedWindow(Window::Calendar { unit, .. }) => longest(*unit),
+        Algorithm::FixedWindow(Window::Calendar { unit, zone }) => longest(*unit, zone),
         Algorithm::FixedWindow(Window::Epoch) | Algorithm::SlidingLog => scaled.period(),
         // A sliding counter's estimate spans two windows.
         Algorithm::SlidingCounter => Nanos(scaled.period().0.checked_mul(2)?),
@@ -37,18 +37,19 @@ fn limit_for_share(limit: &Limit, share: Share) -> Option<Limit> {
     Limit::new(Algorithm::SlidingLog, scaled.n(), Nanos(period)).ok()
 }
 
-/// The longest that a window of a calendar unit lasts anywhere.
-fn longest(unit: CalendarUnit) -> Nanos {
+/// The longest that a window of a calendar unit can last.
+fn longest(unit: CalendarUnit, zone: &Zone) -> Nanos {
     const DAY_SECS: u64 = 86_400;
+    let secs = match unit {
+        CalendarUnit::Minute => 60,
+        CalendarUnit::Hour => 3_600,
+        CalendarUnit::Day => DAY_SECS,
+        CalendarUnit::Week => 7 * DAY_SECS,
+        CalendarUnit::Month => 31 * DAY_SECS,
+        CalendarUnit::Year => 366 * DAY_SECS,
+    };
     // No time zone ever moved its clocks by more than a day.
-    Nanos::from_secs(match unit {
-        CalendarUnit::Minute => 2 * 60,
-        CalendarUnit::Hour => 2 * 3_600,
-        CalendarUnit::Day => 2 * DAY_SECS,
-        CalendarUnit::Week => 8 * DAY_SECS,
-        CalendarUnit::Month => 32 * DAY_SECS,
-        CalendarUnit::Year => 367 * DAY_SECS,
-    })
+    Nanos::from_secs(if zone.name() == "UTC" { secs } else { secs + secs.min(DAY_SECS) })
 }
 
 fn log_interval(span: Nanos) -> Nanos {

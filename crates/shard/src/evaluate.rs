@@ -230,7 +230,8 @@ impl Shard {
             && since == at
             && match state {
                 State::Counter(_) => spec.limit.period() != stored_limit.limit.period(),
-                _ => matches!(state, State::Window(_)),
+                State::Window(_) => true,
+                State::Bucket(_) | State::Queue(_) | State::Log(_) => false,
             };
         self.convert(&stored_limit.limit, &spec.limit, &mut state, since, out);
         // Older replicas cache other times.

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use leasehold_limit::Decision;
 use leasehold_limit::late::{GRACE, WhenLate, is_sent_overdue};
-use leasehold_model::{Key, Nanos, Stamp};
-use leasehold_shard::Demand;
+use leasehold_model::{Key, Nanos, RequestId, Stamp};
+use leasehold_shard::{Bounds, Demand};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::pending_costs::PendingGuard;
 use super::{Engine, PlanStatus, salted_by_operation};
-use crate::best_effort::BestEffortCounters;
+use crate::best_effort::{BestEffortCounters, remember};
 use crate::breaker::Probe;
 use crate::deadline::Deadline;
 use crate::plan::{Plan, Planner};
@@ -32,7 +33,13 @@ const OVERDUE_CHECKS_MAX: usize = 512;
 pub(super) struct BestEffort {
     pub(super) counters: BestEffortCounters,
     origin: (Instant, Stamp),
+    /// What fallback reserves admitted under request ids, in two generations.
+    paid_from_reserves: Mutex<[BTreeMap<RetryKey, Paid>; 2]>,
 }
+
+/// A request's id, and its cost on each counter.
+type RetryKey = (RequestId, Vec<(Key, u64)>);
+type Paid = (Stamp, Vec<Option<Decision>>);
 
 impl BestEffort {
     pub(super) fn stamp(&self, at: Instant) -> Stamp {
@@ -45,6 +52,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         self.best_effort.get_or_init(|| BestEffort {
             counters: BestEffortCounters::new(),
             origin: (Instant::now(), Stamp(self.host.wall().0)),
+            paid_from_reserves: Mutex::default(),
         })
     }
 
@@ -146,7 +154,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             self.propose_in_background(reports, deadline);
         }
         let _pending = self.await_pending_costs(&fallback, deadline).await;
-        self.spend_reserve(&mut fallback, false);
+        self.spend_reserve(&mut fallback, planner.request.request_id, false);
         let is_refused = self.is_refused_by_best_effort(&fallback);
         let reachable = || {
             let mut plan = planner.plan()?;
@@ -169,7 +177,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         let status = self.decide_within_key_limit(plan, reachable, planner, deadline).await?;
         if status == PlanStatus::Done && plan.is_admitted() {
-            self.spend_reserve(&mut fallback, true);
+            self.spend_reserve(&mut fallback, planner.request.request_id, true);
             plan.copy_outcomes_from(&fallback);
         }
         Ok(status)
@@ -223,7 +231,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     async fn await_pending_costs(&self, fallback: &Plan, deadline: Deadline) -> Option<PendingGuard<'_>> {
         let fits = |costs: &BTreeMap<Key, u64>| {
             let mut plan = fallback.with_added_costs(costs);
-            self.spend_reserve(&mut plan, false);
+            self.spend_reserve(&mut plan, None, false);
             plan.is_admitted() && self.refusal_beside(&plan, costs, Instant::now()).is_none()
         };
         let for_owners = deadline.left(Instant::now()) / 4;
@@ -244,7 +252,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let mut plan = planner.plan()?;
         if plan.has_reserve() && !plan.is_refused() {
             let charge = !self.is_refused_by_best_effort(&plan);
-            self.spend_reserve(&mut plan, charge);
+            self.spend_reserve(&mut plan, planner.request.request_id, charge);
         }
         Ok(plan)
     }
@@ -261,15 +269,29 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
     }
 
-    fn spend_reserve(&self, plan: &mut Plan, charge: bool) {
-        if plan.has_reserve()
-            && let Some(active) = self.host.active()
-        {
-            let limits = plan.reserve_limits(&active.book);
-            let decide = if charge { A::stand_in } else { A::preview_stand_in };
-            let decisions = decide(&self.authority, &plan.as_reserve_demands(), &limits, plan.terms());
-            plan.record_reserve_decisions(&decisions);
-        }
+    /// A retry gets the decisions that admitted its first attempt.
+    fn spend_reserve(&self, plan: &mut Plan, id: Option<RequestId>, charge: bool) {
+        let Some(active) = plan.has_reserve().then(|| self.host.active()).flatten() else { return };
+        let (acquire, limits) = (plan.as_reserve_demands(), plan.reserve_limits(&active.book));
+        let decide = if charge { A::stand_in } else { A::preview_stand_in };
+        let decide = || decide(&self.authority, &acquire, &limits, plan.terms());
+        let decisions = id.map_or_else(decide, |id| {
+            let key = (id, acquire.demands.iter().map(|demand| (demand.key, demand.ask.max)).collect());
+            let (now, paid) =
+                (self.best_effort().stamp(Instant::now()), &self.best_effort().paid_from_reserves);
+            let earlier = paid.lock().iter().find_map(|generation| generation.get(&key).cloned());
+            if let Some((_, decisions)) =
+                earlier.filter(|(at, _)| now.since(*at) < Bounds::default().retry_window)
+            {
+                return decisions;
+            }
+            let decisions = decide();
+            if decisions.iter().flatten().any(|decision| decision.granted > 0) {
+                remember(paid, key, (now, decisions.clone()));
+            }
+            decisions
+        });
+        plan.record_reserve_decisions(&decisions);
     }
 
     fn is_refused_by_best_effort(&self, plan: &Plan) -> bool {

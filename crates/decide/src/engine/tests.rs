@@ -10,9 +10,7 @@ mod support;
 
 use leasehold_limit::check::{Attribute, Outcome, Verdict};
 use leasehold_limit::{Algorithm, Limit, Window};
-use leasehold_model::ShardId;
-
-use leasehold_model::Nanos;
+use leasehold_model::{Nanos, ShardId};
 
 use super::*;
 use support::*;

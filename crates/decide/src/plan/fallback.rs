@@ -94,7 +94,8 @@ impl Plan {
         for (index, spec) in (0..).zip(&mut limits) {
             let own =
                 self.demands.iter().zip(&self.answer_positions).filter(|(demand, _)| demand.limit == index);
-            let versions = own.map(|(_, &position)| book.reserve_version(&self.answer_at(position).rule));
+            let versions = own
+                .map(|(demand, &position)| book.reserve_version(&self.answer_at(position).rule, demand.key));
             spec.version = versions.max().unwrap_or(spec.version);
         }
         limits

@@ -1,7 +1,5 @@
 //! A holder's share of a fallback reserve, its *allowance*, is never exceeded, and fills from empty.
 
-use leasehold_limit::Zone;
-
 use super::*;
 
 const KEY: Key = Key { high: 1, low: 2 };
@@ -65,11 +63,12 @@ fn a_windows_share_holds_in_every_span_as_long_as_a_window() {
 
 #[test]
 fn a_calendar_windows_share_assumes_the_longest_window() {
-    let day = Window::Calendar { unit: CalendarUnit::Day, zone: Zone::utc() };
-    let limit = Limit::new(Algorithm::FixedWindow(day), 100, Nanos::ZERO).expect("a day");
-    let local = limit_for_share(&limit, Share::WHOLE).expect("all of it");
-    assert_eq!(local.algorithm(), &Algorithm::SlidingLog);
-    assert!(local.period() > Nanos::from_secs(2 * 86_400));
+    for (zone, hours) in [(Zone::utc(), 24), (Zone::new("Europe/Berlin").expect("a zone"), 48)] {
+        let day = Window::Calendar { unit: CalendarUnit::Day, zone };
+        let limit = Limit::new(Algorithm::FixedWindow(day), 100, Nanos::ZERO).expect("a day");
+        let local = limit_for_share(&limit, Share::WHOLE).expect("all of it");
+        assert_eq!((local.algorithm(), local.period().secs_ceil() / 3_600), (&Algorithm::SlidingLog, hours));
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //!
 //! Only a process that saw the change knows it. Any other takes the time of its first rule set.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leasehold_model::hash::PrehashedMap;
@@ -20,8 +20,8 @@ pub(super) struct ChangeTimes {
     /// Of the overrides that have not changed.
     first: Stamp,
     by_rule: BTreeMap<Arc<str>, Stamp>,
-    /// Of the overrides that were added, changed or removed.
-    by_counter: PrehashedMap<Key, Stamp>,
+    /// Of the overrides that were added, changed or removed, each with the version of that rule set.
+    by_counter: PrehashedMap<Key, (Stamp, RulesVersion)>,
     /// For each rule, the last rule set that may have moved tokens from its owners to its fallback reserve.
     reserve_versions: BTreeMap<Arc<str>, RulesVersion>,
 }
@@ -43,11 +43,27 @@ impl RuleBook {
         }
     }
 
-    /// The version since which owners have kept back all of the rule's fallback reserve, at the latest.
+    /// The version since which the owner has kept back all of a counter's fallback reserve, at the latest.
     #[must_use]
-    pub fn reserve_version(&self, rule: &Rule) -> RulesVersion {
-        let times = self.domains.get(&rule.domain).and_then(|domain| domain.options.change_times.as_ref());
-        times.and_then(|times| times.reserve_versions.get(&rule.name)).copied().unwrap_or(self.version)
+    pub fn reserve_version(&self, rule: &Rule, key: Key) -> RulesVersion {
+        let known = || {
+            let times = self.domains.get(&rule.domain)?.options.change_times.as_ref()?;
+            let of_override = times.by_counter.get(&key).map(|(_, version)| version);
+            Some(times.reserve_versions.get(&rule.name)?).max(of_override).copied()
+        };
+        known().unwrap_or(self.version)
+    }
+
+    /// All that [`Self::reserve_version`] can return.
+    #[must_use]
+    #[expect(clippy::disallowed_methods, reason = "the versions go into a set")]
+    pub fn reserve_versions(&self) -> BTreeSet<RulesVersion> {
+        let mut versions = BTreeSet::from([self.version]);
+        for times in self.domains.values().filter_map(|domain| domain.options.change_times.as_ref()) {
+            versions.extend(times.reserve_versions.values());
+            versions.extend(times.by_counter.values().map(|(_, version)| version));
+        }
+        versions
     }
 
     /// When the limit of a match took effect.
@@ -56,7 +72,7 @@ impl RuleBook {
         let known = || {
             let times = self.domains.get(domain)?.options.change_times.as_ref()?;
             let (key, of_rule) = ((*key)?, *times.by_rule.get(&rule.name)?);
-            let of_override = *times.by_counter.get(&key).unwrap_or(&times.first);
+            let of_override = times.by_counter.get(&key).map_or(times.first, |&(since, _)| since);
             let is_overridden = rule.options.overrides.as_ref().is_some_and(|table| table.has_exact(key));
             Some(if is_overridden { of_override } else { of_rule.max(of_override) })
         };
@@ -83,7 +99,7 @@ impl ChangeTimes {
             [old, new].map(|domain| domain.rules.iter().find_map(|rule| rule.options.overrides.as_ref()));
         for (one, other) in [(old_table, table), (table, old_table)] {
             let changed = one.into_iter().flat_map(|one| one.exact_keys_that_differ_in(other));
-            by_counter.extend(changed.take(CHANGED_OVERRIDES_MAX + 1).map(|key| (key, since)));
+            by_counter.extend(changed.take(CHANGED_OVERRIDES_MAX + 1).map(|key| (key, (since, version))));
         }
         let reserve_version = |rule: &Arc<Rule>| {
             // A rule that is added may still have the counters of an earlier one of its name.
@@ -106,15 +122,21 @@ impl ChangeTimes {
     }
 }
 
-/// Fewer `edges` can give a reserve to a limit that was too small for one.
-const fn may_reserve_more(old: &Rule, new: &Rule) -> bool {
+/// Fewer `edges` can give a reserve to a limit that was too small for one. The owner may have admitted all of a lowered limit.
+fn may_reserve_more(old: &Rule, new: &Rule) -> bool {
     new.local_share_ppm > old.local_share_ppm
         || new.edges < old.edges
         || (old.escrow.is_none() && new.escrow.is_some())
+        || new.limit.cap() < old.limit.cap()
+        || !has_same_network_limits(old, new)
 }
 
 /// Leaves out the overrides of exact values. Those of networks have no counter of their own.
 fn has_same_limits(old: &Rule, new: &Rule) -> bool {
+    old.limit.has_same_parameters(&new.limit) && old.escrow == new.escrow && has_same_network_limits(old, new)
+}
+
+fn has_same_network_limits(old: &Rule, new: &Rule) -> bool {
     let [of_old_networks, of_networks] = [old, new].map(|rule| {
         let has_networks = rule.options.overrides.as_ref().is_some_and(|table| table.has_networks());
         let overrides = rule.overrides.iter().take_while(move |_| has_networks);
@@ -122,7 +144,7 @@ fn has_same_limits(old: &Rule, new: &Rule) -> bool {
             .filter(|(_, one)| one.values.iter().any(|value| value.contains(&b'/')))
             .map(|(key, one)| (key, &one.limit))
     });
-    old.limit.has_same_parameters(&new.limit) && old.escrow == new.escrow && of_old_networks.eq(of_networks)
+    of_old_networks.eq(of_networks)
 }
 
 #[cfg(test)]
@@ -156,6 +178,23 @@ mod tests {
         book.since_of("api", &matched[0]).0
     }
 
+    fn reserve_version(sets: &[(&str, &str)], address: &str) -> u64 {
+        let book = book_after(sets);
+        let matched = book.matching("api", &[Attribute { name: "ip", value: address.as_bytes() }]).unwrap();
+        let version = book.reserve_version(&matched[0].rule, matched[0].key.unwrap());
+        assert!(book.reserve_versions().contains(&version));
+        version.0
+    }
+
+    #[test]
+    fn a_reserve_is_new_after_its_limit_is_lowered_or_its_override_changes() {
+        let [low, high] = ["9000/s, on_unavailable: local", "18000/s, on_unavailable: local"];
+        let sets = [(low, "a"), (low, "b"), (high, "b")];
+        assert_eq!(["a", "b", "c"].map(|value| reserve_version(&sets, value)), [2, 2, 1]);
+        assert_eq!(reserve_version(&[(high, "a"), (low, "a")], "c"), 2);
+        assert_eq!(reserve_version(&[(low, "a"), (low, "10.0.0.0/8")], "10.0.0.1"), 2);
+    }
+
     #[test]
     fn only_a_change_of_its_rule_or_override_moves_the_time_of_a_counter() {
         let sets =
@@ -169,8 +208,7 @@ mod tests {
         let many = (0..=CHANGED_OVERRIDES_MAX).map(|n| format!("u{n}")).collect::<Vec<_>>().join(", ");
         let limit = "9000/s, on_unavailable: local";
         let sets = [(limit, "a"), (limit, &*many)];
-        let book = book_after(&sets);
-        assert_eq!(book.reserve_version(&book.domains["api"].rules[0]), RulesVersion(1));
+        assert_eq!(reserve_version(&sets, "b"), 1);
         assert_eq!(["u0", "b"].map(|value| since(&sets, value)), [2, 2]);
     }
 

@@ -8,15 +8,13 @@
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseRequest, MilliRate};
 use leasehold_limit::rules::Scope;
 use leasehold_limit::{Algorithm, Limit, TokenRequest};
-use leasehold_model::{Key, NodeId, RulesVersion, Stamp, TenantId};
+use leasehold_model::{Key, Nanos, NodeId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Command, Demand, LimitSpec, Reset};
 use leasehold_wire::lease::{
     ITEMS_MAX, REQUEST_BYTES_MAX, RequestKind, RequestedLimit, StreamRequest, USAGE_MAX,
 };
 use leasehold_wire::{Message as _, proto::leasehold::v1 as proto};
 use tokio::sync::mpsc;
-
-use leasehold_model::Nanos;
 
 use super::*;
 

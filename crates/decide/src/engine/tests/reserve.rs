@@ -122,6 +122,23 @@ async fn the_reserve_decides_during_an_outage_and_is_marked_degraded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_retry_spends_the_reserve_once() {
+    for fields in [LOCAL, "max_overshoot: 0.05, on_unavailable: best_effort"] {
+        let engine = engine_with_authority(ReserveOnly::with(4), &rules(&[fields]));
+        for (id, cost, taken) in [("a", 2, 2), ("a", 2, 2), ("b", 1, 3), ("a", 1, 4), ("a", 2, 4)] {
+            let request =
+                Request { request_id: Some(engine.request_id("d", id)), ..request_with_cost(&[], cost) };
+            let answer = engine.check(&request, None).await.expect("an answer");
+            assert_eq!(
+                (answer.verdict, *engine.authority().taken.lock()),
+                (Verdict::Allowed, taken),
+                "{fields}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_peek_reads_the_reserve_without_spending_it() {
     check_during_outage(&[LOCAL], 0, Verdict::Allowed, &[RESERVE], 0).await;
 }

@@ -142,7 +142,7 @@ fn conditions_that_expect_a_capture_are_warned_of() {
         ("when: { path: '/orgs/{org}' }, unless: { org: acme }", "not captured parts"),
         ("when: { path: '/orgs/{org}', org: acme }", "not captured parts"),
         ("when: { url: 'https://a.example/users/{id}' }", "braces are literal"),
-        ("when: { path: '/users/{id}?x=1' }", "braces are literal"),
+        ("when: { path: '/users/{id}/posts?x=1' }", "braces are literal"),
     ] {
         let warnings = format!("{:?}", one(fields).domains["api"].warnings());
         assert!(warnings.contains(warning), "{fields}: {warnings}");
