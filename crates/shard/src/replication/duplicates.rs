@@ -1,6 +1,6 @@
 //! Reconciles calls under one request id that reach several regions.
 //!
-//! Invariant: a region undoes only its own call, and not again unless it has redone it. What a peer had not seen when it sent an event is
+//! Invariant: a region undoes only its own call, and at most once. What a peer had not seen when it sent an event is
 //! still in the link's `send_window`.
 
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use leasehold_limit::Operation;
 use leasehold_model::{RequestId, Stamp, TenantId};
 
-use super::event::{Change, Charge, Effect, Event};
+use super::event::{Change, Effect, Event};
 use super::export::may_retry_in_other_region;
 use super::hold_key;
 use crate::command::ONLY_COPIES_OF_ONE_REGION;
@@ -30,7 +30,7 @@ impl Shard {
         };
         let (Reply::Acquired(own), Reply::Acquired(other)) = (&own.reply, &theirs.reply) else { return };
         let charged_at = own.at;
-        if own.admitted != other.admitted || !self.mark_undone(from, theirs.id, theirs.tenant, at) {
+        if own.admitted != other.admitted || !self.mark_undone(theirs.id, theirs.tenant, at) {
             return;
         }
         for (index, effect) in effects.iter().enumerate().filter(|(_, effect)| effect.units > 0) {
@@ -71,7 +71,7 @@ impl Shard {
         });
         let Event { key, spec, change, at: settled_at, .. } = own?.clone();
         let id = RequestId { session: credit.key.high.into(), seq: settled_at.0 };
-        self.mark_undone(from, id, spec.tenant, at).then_some(())?;
+        self.mark_undone(id, spec.tenant, at).then_some(())?;
         if let Change::Charge { charge } = change {
             self.roll_back_charge(&RefundItem { key, cost: charge.units, charged_at: settled_at }, at);
         } else if let Change::Credit { units, .. } | Change::Rollback { units, .. } = change {
@@ -89,7 +89,7 @@ impl Shard {
             .then(|| self.replication.links[from].send_window.iter())?;
         let own = unseen.find(|own| own.reply_id() == Some(id))?.clone();
         let Change::Reply { reply, effects } = own.change else { return None };
-        self.mark_undone(from, id, reply.tenant, at).then_some(())?;
+        self.mark_undone(id, reply.tenant, at).then_some(())?;
         for Effect { key, spec, units, uncredited_units, .. } in effects {
             let credited_later = self
                 .cancel_pending_credit(key, own.at)
@@ -99,50 +99,14 @@ impl Shard {
         Some(())
     }
 
-    /// Charges a check again if `from` has rolled back the last attempt in whose favour it was undone.
-    pub(super) fn redo_duplicate(&mut self, from: usize, id: RequestId, at: Stamp) -> Option<()> {
-        let regions = self.undone_for(id);
-        let own = self.cached_reply(id).filter(|_| regions & (1 << from) != 0)?;
-        let (tenant, others) = (own.tenant, regions & !(1 << from));
-        matches!(&own.reply, Reply::Acquired(own) if own.admitted).then_some(())?;
-        if others != 0 {
-            self.set_undone_for(others, id, tenant, at);
-            return None;
-        }
-        let mut unseen = self.replication.links[from].send_window.iter();
-        let Event { change, at: charged_at, .. } = unseen.find(|own| own.reply_id() == Some(id))?.clone();
-        let Change::Reply { effects, .. } = change else { return None };
-        self.set_undone_for(0, id, tenant, at);
-        for Effect { key, spec, units, .. } in
-            effects.into_iter().filter(|effect| effect.units > 0 && !effect.is_refund())
-        {
-            // It keeps its date, by which this region may yet roll it back.
-            self.change_counter(key, &spec, at, |limit, state, out| {
-                limit.record_past(state, at, units, charged_at, out.units())
-            });
-            self.export(key, &spec, charged_at, Change::Charge { charge: Charge::new(units, 0, charged_at) });
-            self.apply_pending_credits(key, &spec, units, charged_at, at);
-        }
-        Some(())
-    }
-
-    /// Records that the call is undone in favour of `from`. Returns false if it is undone already.
-    fn mark_undone(&mut self, from: usize, id: RequestId, tenant: TenantId, at: Stamp) -> bool {
-        let before = self.undone_for(id);
-        if before & (1 << from) == 0 {
-            self.set_undone_for(before | (1 << from), id, tenant, at);
-        }
-        before == 0
-    }
-
-    /// The regions in whose favour a call is undone, one bit each. Its marker has them in place of a fingerprint.
-    fn undone_for(&self, id: RequestId) -> u64 {
-        self.cached_reply(undone_marker_id(id)).map_or(0, |marker| marker.fingerprint)
-    }
-
-    fn set_undone_for(&mut self, regions: u64, id: RequestId, tenant: TenantId, at: Stamp) {
+    /// Returns false if the call was undone before.
+    fn mark_undone(&mut self, id: RequestId, tenant: TenantId, at: Stamp) -> bool {
         let id = undone_marker_id(id);
-        self.replies.remember(CachedReply { id, at, fingerprint: regions, tenant, reply: Reply::Reset(0) });
+        let is_new = self.cached_reply(id).is_none();
+        if is_new {
+            self.replies.remember(CachedReply { id, at, fingerprint: 0, tenant, reply: Reply::Reset(0) });
+        }
+        is_new
     }
 
     /// The reply that a peer gave to this acquire.
@@ -165,7 +129,7 @@ impl Shard {
 
     /// Whether the charge of the acquire `id` is another region's to roll back.
     pub(crate) fn is_charged_in_other_region(&self, id: RequestId) -> bool {
-        self.undone_for(id) != 0
+        self.cached_reply(undone_marker_id(id)).is_some()
             || (self.cached_reply(peer_reply_id(id)).is_some() && self.cached_reply(id).is_none())
     }
 }

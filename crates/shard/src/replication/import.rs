@@ -183,7 +183,6 @@ impl Shard {
             // The peer has rolled that request back, so its cached reply no longer holds.
             &Change::Revoke { id, charged_at } => {
                 self.replies.revoke(peer_reply_id(id), charged_at);
-                self.redo_duplicate(from, id, at);
                 self.undo_refund_if_refused(from, id, at);
             }
         }

@@ -82,7 +82,7 @@ impl Link {
             .map_or(self.received_count, |seen| seen.min(self.received_count))
     }
 
-    /// Whether the window has an event from `position` on for which the peer may have to undo or redo a call of its own.
+    /// Whether the window has an event from `position` on for which the peer may have to undo a call of its own.
     pub(super) fn has_unsent_duplicate(&self, position: u64) -> bool {
         let sent = usize::try_from(position - self.acknowledged_position).unwrap_or(usize::MAX);
         self.send_window.iter().skip(sent).any(Event::may_concern_duplicate)

@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, VecDeque};
 use leasehold_limit::{Algorithm, Consistency, Limit, Operation, RegionCopy, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{
-    Acquire, Batch, Bounds, Command, Demand, Entry, Frame, LimitSpec, Refund, RefundItem, Replication, Reply,
-    Shard, Streams, Topology, checksum, hold_key,
+    Acquire, Batch, Bounds, Command, Demand, Entry, Frame, LimitSpec, Replication, Reply, Shard, Streams,
+    Topology, checksum, hold_key,
 };
 
 const KEY: Key = Key { high: 1, low: 1 };
@@ -353,25 +353,6 @@ fn a_refund_that_is_retried_where_its_charge_is_unknown_credits_once() {
         peers.round(|_, _| false);
         peers.heal();
         assert_eq!([0, 1].map(|region| peers.check(region, 0)), [700; 2], "{partition_ms} ms");
-    }
-}
-
-#[test]
-fn a_retried_check_stays_charged_until_every_attempt_is_rolled_back() {
-    for reply_arrives_first in [false, true] {
-        let mut peers = Peers::new(3, quota(900), Consistency::Eventual);
-        let items = vec![RefundItem { key: KEY, cost: 100, charged_at: peers.at }];
-        let commands = vec![Command::Refund(Refund { id: Refund::rollback_id(ID), items })];
-        let rollback = Batch { commands, ..Batch::default() };
-        for region in [0, 1] {
-            peers.perform_as(Some(ID), region, Operation::Check, 100);
-        }
-        peers.round(|from, _| reply_arrives_first && from == 0);
-        for (region, remaining) in [(0, 800), (1, 900)] {
-            peers.commit(region, rollback.clone());
-            peers.heal();
-            assert_eq!([0, 1, 2].map(|region| peers.check(region, 0)), [remaining; 3]);
-        }
     }
 }
 
