@@ -227,7 +227,7 @@ impl Shard {
             effective_at(stored_limit, spec, at)
         };
         let is_recounted = is_callers_rate
-            && since == at
+            && spec.limit.period() >= stored_limit.limit.period()
             && match state {
                 State::Counter(_) => spec.limit.period() != stored_limit.limit.period(),
                 State::Window(_) => true,

@@ -128,15 +128,10 @@ fn may_reserve_more(old: &Rule, new: &Rule) -> bool {
         || new.edges < old.edges
         || (old.escrow.is_none() && new.escrow.is_some())
         || new.limit.cap() < old.limit.cap()
-        || !has_same_network_limits(old, new)
 }
 
 /// Leaves out the overrides of exact values. Those of networks have no counter of their own.
 fn has_same_limits(old: &Rule, new: &Rule) -> bool {
-    old.limit.has_same_parameters(&new.limit) && old.escrow == new.escrow && has_same_network_limits(old, new)
-}
-
-fn has_same_network_limits(old: &Rule, new: &Rule) -> bool {
     let [of_old_networks, of_networks] = [old, new].map(|rule| {
         let has_networks = rule.options.overrides.as_ref().is_some_and(|table| table.has_networks());
         let overrides = rule.overrides.iter().take_while(move |_| has_networks);
@@ -144,7 +139,7 @@ fn has_same_network_limits(old: &Rule, new: &Rule) -> bool {
             .filter(|(_, one)| one.values.iter().any(|value| value.contains(&b'/')))
             .map(|(key, one)| (key, &one.limit))
     });
-    of_old_networks.eq(of_networks)
+    old.limit.has_same_parameters(&new.limit) && old.escrow == new.escrow && of_old_networks.eq(of_networks)
 }
 
 #[cfg(test)]
@@ -192,7 +187,7 @@ mod tests {
         let sets = [(low, "a"), (low, "b"), (high, "b")];
         assert_eq!(["a", "b", "c"].map(|value| reserve_version(&sets, value)), [2, 2, 1]);
         assert_eq!(reserve_version(&[(high, "a"), (low, "a")], "c"), 2);
-        assert_eq!(reserve_version(&[(low, "a"), (low, "10.0.0.0/8")], "10.0.0.1"), 2);
+        assert_eq!(reserve_version(&[(low, "a"), (low, "10.0.0.0/8")], "c"), 1);
     }
 
     #[test]

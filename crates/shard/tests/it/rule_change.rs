@@ -173,3 +173,19 @@ fn retry_after_holds_when_a_caller_sends_a_longer_window() {
         }
     }
 }
+
+#[test]
+fn retry_after_is_the_end_of_a_callers_shorter_window_right_after_a_conversion() {
+    let per = |n, seconds| LimitSpec {
+        limit: Limit::new(Algorithm::FixedWindow(leasehold_limit::Window::Epoch), n, secs(seconds))
+            .expect("valid"),
+        ..bucket(1)
+    };
+    let mut bench = Bench::new([per(100, 3_600), per(1_000, 86_400), per(5, 60)]);
+    bench.shard = Shard::standalone(bench.bounds);
+    for (limit, after_ms) in [(0, 0), (1, 100)] {
+        assert!(bench.acquire(Nanos::from_millis(after_ms), [under(limit, take(1, 5))]).admitted);
+    }
+    let refused = bench.acquire(Nanos::from_millis(500), [under(2, take(1, 1))]).decisions[0];
+    assert_eq!(refused.retry_after, Some(RetryAfter::In(Nanos::from_millis(59_500))));
+}

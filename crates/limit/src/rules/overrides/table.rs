@@ -53,6 +53,7 @@ struct Networks {
     entries: PrehashedMap<NetworkKey, Vec<Entry>>,
     /// IPv6 clients count by network, so an override of one address applies to the network around it.
     v6: BTreeSet<NetworkKey>,
+    v6_from_api: BTreeSet<NetworkKey>,
 }
 
 #[derive(Debug)]
@@ -119,6 +120,7 @@ impl ByNetwork {
         );
         if first.addr().is_ipv6() {
             networks.v6.insert(network_key);
+            networks.v6_from_api.extend((origin != Origin::File).then_some(network_key));
         }
     }
 }
@@ -185,8 +187,9 @@ impl Networks {
     fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>], positions: &[usize]) -> Option<Found<'_>> {
         let address = |at: usize| value_as_network((*values.get(at)?)?);
         let (client, others) = (address(positions[0])?.trunc(), other_values(keys, values, positions));
-        let inside = self.v6.range((others, client)..).copied();
-        let inside = inside.take_while(|(key, listed)| *key == others && client.contains(listed));
+        let is_inside = |(key, listed): &NetworkKey| *key == others && client.contains(listed);
+        let [inside, inside_from_api] = [&self.v6, &self.v6_from_api]
+            .map(|set| set.range((others, client)..).copied().take_while(is_inside));
         let around =
             self.prefix_lengths.iter().filter_map(|length| Some((others, supernet(client, length.0)?)));
         let has_other_addresses = |entry: &&Entry| {
@@ -195,8 +198,8 @@ impl Networks {
         };
         let first_of =
             |key: NetworkKey| Some((key.1, self.entries.get(&key)?.iter().find(has_other_addresses)?));
-        let newest = inside.filter_map(first_of).min_by_key(|(_, entry)| Reverse(entry.origin));
-        let (listed, entry) = newest.or_else(|| around.into_iter().find_map(first_of))?;
+        let newest = inside_from_api.filter_map(first_of).min_by_key(|(_, entry)| Reverse(entry.origin));
+        let (listed, entry) = newest.or_else(|| inside.chain(around).find_map(first_of))?;
         let replaces_exact = entry.origin != Origin::File && listed.prefix_len() > client.prefix_len();
         Some(Found { override_limit: &entry.override_limit, replaces_exact })
     }
