@@ -16,6 +16,8 @@ mod readiness;
 mod replicas;
 mod services;
 mod slow;
+// Detects a second cluster at the seeds.
+mod split;
 mod start;
 
 use std::net::SocketAddr;

@@ -24,12 +24,14 @@ pub enum Alarm {
     Slow,
     /// New keys are refused at a bound on counters.
     Keys,
+    /// Another cluster answers at one of the seeds.
+    Split,
 }
 
 impl Alarm {
     /// Every kind.
     pub const ALL: &[Self] =
-        &[Self::Corrupt, Self::Rebuild, Self::Stuck, Self::Lagging, Self::Slow, Self::Keys];
+        &[Self::Corrupt, Self::Rebuild, Self::Stuck, Self::Lagging, Self::Slow, Self::Keys, Self::Split];
 
     /// The metric's label. With a colon, it also begins the alarm's entry in a member's warnings.
     #[must_use]
@@ -41,6 +43,7 @@ impl Alarm {
             Self::Lagging => "lagging",
             Self::Slow => "slow",
             Self::Keys => "keys",
+            Self::Split => "split",
         }
     }
 }

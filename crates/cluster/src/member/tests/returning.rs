@@ -12,7 +12,7 @@ use super::support::{
     TEST_TIMEOUT, WITHOUT_STATE_HASHES, await_control_state, await_healthy, await_waiting_message,
     limit_concurrent_clusters, seed_and_joiner_setups, seed_setups, start_all, stop_all, until,
 };
-use crate::Cluster;
+use crate::{Alarm, Cluster};
 
 fn replica_count(control: &Control, node: NodeId) -> usize {
     control.map().loads().get(&node).copied().unwrap_or_default()
@@ -145,5 +145,29 @@ async fn a_backup_fails_if_counters_may_have_moved_while_it_was_saved() {
         last = next;
     }
     assert!(last.unwrap_err().to_string().contains("changed meanwhile; save again"));
+    stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_survivors_raise_an_alarm_when_their_only_seed_forms_a_second_cluster() {
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_and_joiner_setups(1, 2);
+    let mut nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+    for node in &nodes {
+        await_control_state(node, "three members", |control| control.nodes().len() == 3).await;
+    }
+    nodes[0].0.kill().await;
+    setups[0].wipe_data();
+    nodes[0] = setups[0].start().await;
+    let expected = format!("split: another cluster answers at the seed {},", setups[0].peer_address());
+    for survivor in &nodes[1..] {
+        until("it raises the alarm", async || survivor.has_alarm(Alarm::Split)).await;
+        let texts = survivor.0.alarms.texts();
+        assert!(texts.iter().any(|text| text.starts_with(&expected)), "{texts:?}");
+    }
+    // A restored cluster is in the same position while an old node still runs.
+    await_healthy(&nodes[..1]).await;
+    assert!(!nodes[0].has_alarm(Alarm::Split));
     stop_all(&nodes).await;
 }

@@ -19,12 +19,14 @@ const CLOCK_SKEW_US_MAX: u64 = 500_000;
 
 /// A member's warning that begins with one of these words and a colon is an *alarm*: a fault that the node
 /// has detected. The word becomes the name of the check.
-const ALARMS: [(&str, Severity); 6] = [
+const ALARMS: [(&str, Severity); 7] = [
     ("corrupt", Severity::Failure),
     ("rebuild", Severity::Failure),
     ("stuck", Severity::Failure),
     // New keys are being refused at the key bound.
     ("keys", Severity::Failure),
+    // Another cluster answers at a seed.
+    ("split", Severity::Failure),
     ("lagging", Severity::Warning),
     ("slow", Severity::Warning),
 ];
