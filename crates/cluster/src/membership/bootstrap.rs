@@ -150,9 +150,11 @@ impl BootstrapState {
     }
 
     /// Answers a discovery request.
-    fn answer(&self, sender: &BootstrapStateRequest) -> BootstrapStateReply {
+    fn answer(&self, payload: Bytes) -> Result<Bytes, Refusal> {
+        let sender = BootstrapStateRequest::decode(payload).map_err(|_| Refusal::Malformed)?;
         let state = self.state.read();
-        agree::answer_discovery(&self.request, state.bootstrap_record.as_ref(), state.cluster, sender)
+        Ok(agree::answer_discovery(&self.request, state.bootstrap_record.as_ref(), state.cluster, &sender)
+            .encode())
     }
 
     /// Promises that only `by` may bootstrap a cluster with this node, for [`RESERVED_FOR`]. False if this node has a
@@ -202,10 +204,7 @@ pub(crate) fn serve(
     let weak: Weak<BootstrapState> = Arc::downgrade(local);
     transport.register(DISCOVER, Access::Anyone, move |call: Incoming| {
         let local = weak.upgrade();
-        async move {
-            let sender = BootstrapStateRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
-            Ok(local.ok_or(Refusal::NotServed)?.answer(&sender).encode())
-        }
+        async move { local.ok_or(Refusal::NotServed)?.answer(call.payload) }
     });
     let weak: Weak<BootstrapState> = Arc::downgrade(local);
     transport.register(BOOTSTRAP, Access::Anyone, move |call: Incoming| {
@@ -281,12 +280,14 @@ async fn ask_all(local: &Arc<BootstrapState>, transport: &Transport) -> Discover
     let payload = local.request.clone().encode();
     let mut calls = JoinSet::new();
     for seed in local.request.seeds.iter().cloned() {
-        let (transport, payload) = (transport.clone(), payload.clone());
+        let (local, transport, payload) = (Arc::clone(local), transport.clone(), payload.clone());
         calls.spawn(async move {
             let mut calls = JoinSet::new();
             for address in resolve::addresses(&seed).await {
-                let (transport, payload) = (transport.clone(), payload.clone());
-                calls.spawn(async move { (address, ask(&transport, &address.to_string(), payload).await) });
+                let (local, transport, payload) = (Arc::clone(&local), transport.clone(), payload.clone());
+                calls.spawn(async move {
+                    (address, ask(&local, &transport, &address.to_string(), payload).await)
+                });
             }
             (seed, calls.join_all().await)
         });
@@ -330,9 +331,15 @@ async fn reserve_nodes(
     Ok(())
 }
 
-async fn ask(transport: &Transport, seed: &str, payload: Bytes) -> SeedResponse {
-    match transport.call_address(seed, DISCOVER, payload, PROBE_TIMEOUT).await {
-        Ok((_, answer)) => BootstrapStateReply::decode(answer).map_or_else(
+async fn ask(local: &BootstrapState, transport: &Transport, seed: &str, payload: Bytes) -> SeedResponse {
+    let answer = if resolve::is_own_loopback(seed, transport.address()) {
+        // A standalone node's certificate need not be valid for calls between nodes.
+        local.answer(payload).map_err(CallError::Refused)
+    } else {
+        transport.call_address(seed, DISCOVER, payload, PROBE_TIMEOUT).await.map(|(_, answer)| answer)
+    };
+    match answer {
+        Ok(answer) => BootstrapStateReply::decode(answer).map_or_else(
             |_| SeedResponse::Failed("sent an invalid response".to_owned()),
             SeedResponse::Reply,
         ),

@@ -13,6 +13,7 @@ use leasehold_wire::peer::BootstrapStateRequest;
 use tokio::task::JoinSet;
 
 use crate::peers::calls::DISCOVER;
+use crate::peers::resolve::is_own_loopback;
 
 /// Startup is delayed by this long if packets to a seed are dropped.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,7 +51,8 @@ impl ClusterProbe {
         let mut calls = JoinSet::new();
         let payload = self.request.clone().encode();
         let seeds = &self.request.seeds;
-        for address in seeds.union(&self.known_peers).cloned() {
+        let is_other = |address: &&String| !is_own_loopback(address, transport.address());
+        for address in seeds.union(&self.known_peers).filter(is_other).cloned() {
             let (transport, payload, seed) = (transport.clone(), payload.clone(), seeds.contains(&address));
             calls.spawn(async move {
                 let answer = transport.call_address(&address, DISCOVER, payload, PROBE_TIMEOUT).await;

@@ -35,3 +35,8 @@ pub(crate) async fn addresses_to_dial(seed: &str) -> Vec<String> {
     let found = addresses(seed).await;
     if found.len() == 1 { vec![seed.to_owned()] } else { found.iter().map(ToString::to_string).collect() }
 }
+
+/// Whether `address` is the loopback address that this node is `bound` to. No other node can answer there.
+pub(crate) fn is_own_loopback(address: &str, bound: SocketAddr) -> bool {
+    bound.ip().is_loopback() && address.parse() == Ok(bound)
+}

@@ -1,9 +1,13 @@
 //! Successful and blocked bootstraps.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use leasehold_control::ClusterId;
+use leasehold_identity::issue::{Validity, ca, issue};
+use leasehold_identity::{Credentials, Pem};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -55,6 +59,31 @@ async fn a_sole_seed_bootstraps_a_single_node_cluster() {
     assert!(control.map().shards.iter().all(|placement| placement.replicas == [nodes[0].node()]));
     await_healthy(&nodes).await;
     stop_all(&nodes).await;
+}
+
+/// The store of a standalone node with `data:` is such a cluster.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sole_seed_on_loopback_starts_with_a_certificate_that_peers_would_refuse() {
+    let _permit = limit_concurrent_clusters().await;
+    let expired = Validity { now: 1_600_000_000, days: 1 };
+    let ca = ca("main", expired).unwrap();
+    let name = "leasehold://main/node/n0".parse().unwrap();
+    let own = issue(&ca, &name, &["localhost".to_owned()], expired).unwrap();
+    let pem = Pem { ca: ca.certificate, certificate: own.certificate, key: own.key };
+    let credentials = Credentials::new(&pem).unwrap();
+    let failed_handshakes = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&failed_handshakes);
+    credentials.on_failed_handshake(move |_| {
+        counter.fetch_add(1, Ordering::Relaxed);
+    });
+    let mut setups = seed_setups(1);
+    setups[0].config.credentials = Some(credentials);
+    for start in ["the first start", "a restart"] {
+        let nodes = start_all(&setups).await;
+        await_healthy(&nodes).await;
+        assert_eq!(failed_handshakes.load(Ordering::Relaxed), 0, "{start}");
+        stop_all(&nodes).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
