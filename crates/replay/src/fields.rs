@@ -201,6 +201,12 @@ impl Fields {
         })
     }
 
+    /// Counts the `ip` of IPv6 clients by networks of this length.
+    #[must_use]
+    pub fn with_v6_prefix(self, v6_prefix: u8) -> Self {
+        Self { v6_prefix, ..self }
+    }
+
     /// Skips these networks at the end of an address list, instead of the private ones.
     /// If the peer is in one of them, a logged `X-Forwarded-For` supplies the client.
     ///
@@ -430,14 +436,16 @@ impl Fields {
     fn canonical(&self, attribute: &str, text: &str) -> String {
         let changed = match attribute {
             "ip" => address(text).map(|ip| network_text(network_of(ip, self.v6_prefix))),
-            "remote_address" => address(text).map(|ip| ip.to_string()),
+            _ if ADDRESSES.contains(&&*normalize_name(attribute)) => address(text).map(|ip| ip.to_string()),
             "path" if text.starts_with('/') => text.split(['?', '#']).next().map(str::to_owned),
             "path" => text
                 .split(['?', '#'])
                 .next()
                 .and_then(|url| url.split_once("://"))
                 .map(|(_, rest)| rest.find('/').map_or("/", |start| &rest[start..]).to_owned()),
-            "host" => text.parse::<http::uri::Authority>().ok().map(|host| host.host().to_ascii_lowercase()),
+            "host" => text.parse::<http::uri::Authority>().ok().map(|authority| {
+                authority.host().strip_suffix('.').unwrap_or(authority.host()).to_ascii_lowercase()
+            }),
             _ => None,
         };
         changed.unwrap_or_else(|| text.to_owned())

@@ -214,3 +214,10 @@ fn text_from_a_log_stays_text() {
     assert!(!svg.contains("<script"));
     leasehold_plot::well_formed(&svg).unwrap();
 }
+
+#[test]
+fn ipv6_clients_count_by_the_given_prefix() {
+    let log = log("time,ip,path\n", "2026-12-25T06:00:SSZ,2001:db8::SS,/login");
+    let limited = |flags| report(LOGIN, &log, flags)["results"][0]["keys"].as_array().unwrap().len();
+    assert_eq!([limited(&[]), limited(&["--v6-prefix", "128"])], [1, 0]);
+}

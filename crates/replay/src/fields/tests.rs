@@ -93,3 +93,13 @@ fn a_local_hour_that_occurs_twice_takes_two_hours() {
         }
     }
 }
+
+#[test]
+fn ports_and_a_final_dot_are_dropped_as_by_the_server() {
+    let line =
+        r#"{"ts":1772618400,"host":"API.example.com.:443","downstream_remote_address":"192.0.2.4:5000"}"#;
+    check(line, None, ("host", "api.example.com"), None);
+    for attribute in ["ip", "client_ip", "remote_address"] {
+        check(line, None, (attribute, "192.0.2.4"), None);
+    }
+}

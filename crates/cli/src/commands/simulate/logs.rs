@@ -60,6 +60,9 @@ pub(in crate::commands) struct LogFormat {
     /// The proxies to skip at the end of an address list such as X-Forwarded-For [default: private networks].
     #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
     trusted_proxies: Vec<String>,
+    /// The prefix length by which IPv6 clients count, as in `addresses.v6_prefix`.
+    #[arg(long, value_name = "BITS", default_value_t = 64, value_parser = clap::value_parser!(u8).range(..=128))]
+    v6_prefix: u8,
     /// How many lines a request may be out of order and still be replayed at its own time.
     #[arg(long, value_name = "LINES", default_value_t = 100_000)]
     sort_buffer: usize,
@@ -71,7 +74,9 @@ impl LogFormat {
         let attributes = limiters.iter().flat_map(Limiter::attributes).collect();
         let time = TimeFormat { layout: self.time_format.clone(), zone: self.time_zone.clone() };
         let fields = Fields::new(&attributes, &self.map, &self.set, time)
-            .and_then(|fields| fields.with_trusted_proxies(&self.trusted_proxies))
+            .and_then(|fields| {
+                fields.with_v6_prefix(self.v6_prefix).with_trusted_proxies(&self.trusted_proxies)
+            })
             .map_err(|why| Failure::usage(anyhow!(why)))?;
         Ok(Logs::open(paths, fields, self.sort_buffer)?)
     }
