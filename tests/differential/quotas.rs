@@ -162,6 +162,32 @@ fn a_retry_at_another_process_is_the_same_reservation() {
 }
 
 #[test]
+fn the_open_reservation_of_a_shadow_rule_does_not_refuse_its_id() {
+    everywhere(&["concurrency: 1, reservation_ttl: 10s", "limit: 900/day, shadow: true"], async |world| {
+        let call = Call { id: Some(1), ..Call::check("a", 100) };
+        assert!(call.reserve(&world.processes[0]).await.unwrap().answer.is_allowed());
+        pause(64_000).await;
+        assert!(call.reserve(&world.processes[0]).await.unwrap().answer.is_allowed());
+    });
+}
+
+#[test]
+fn a_late_settlement_keeps_the_usage_that_another_charged_under_a_higher_limit() {
+    everywhere(&["limit: 100/min, caller_limit: true"], async |world| {
+        let reserve = async |limit, cost| {
+            let call = Call { limits: vec![CallerLimit::new("r0", limit, None)], ..Call::check("a", cost) };
+            call.reserve(&world.processes[0]).await.unwrap().reservation.unwrap()
+        };
+        let (small, large) = (reserve("600/min", 1).await, reserve("60000/min", 100).await);
+        pause(5_000).await;
+        assert!(settle(world, &large, 50_000).await);
+        assert!(used(world).await > 40_000);
+        assert!(settle(world, &small, 2).await);
+        assert!(used(world).await > 40_000);
+    });
+}
+
+#[test]
 fn a_reservations_id_cannot_be_reused_with_other_limits() {
     everywhere(&["limit: 5/day, caller_limit: true"], async |world| {
         let call = |limit| Call {

@@ -427,7 +427,7 @@ fn record_reply(
     match reply {
         Reply::Acquired(mut acquired) => {
             // A hold refuses only if an earlier reservation under the same request id is open, or this one is closed.
-            if acquired.decisions.iter().skip(plan.demands_without_holds()).any(|hold| !hold.allowed) {
+            if plan.is_refused_by_hold(&acquired.decisions) {
                 return Err(CheckError::RequestIdReused);
             }
             acquired.decisions.truncate(plan.demands_without_holds());

@@ -5,7 +5,7 @@
 
 use leasehold_limit::{Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
-use leasehold_model::{Key, Nanos, Stamp, TenantId};
+use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use smallvec::SmallVec;
 
 use crate::carried::is_overcounted;
@@ -189,7 +189,7 @@ impl Shard {
             carried: *carried,
             ..TouchedCounter::new(key, limit_index, spec.limit.fresh(), true)
         };
-        if stored_limit.same_version_and_parameters(spec) || is_older(spec, stored_limit) {
+        if self.keeps_limit(stored_limit, spec) {
             let state = match current {
                 StateRef::Owned(state) => Some(state),
                 StateRef::Borrowed(_) => None,
@@ -270,11 +270,19 @@ impl Shard {
             LimitRef::InBatch(limit_index) => &limits[limit_index].limit,
         }
     }
-}
 
-/// Whether `spec` is older than the counter's stored limit, which then stays in force.
-fn is_older(spec: &LimitSpec, stored_limit: &LimitSpec) -> bool {
-    spec.version < stored_limit.version && !planted::is(Bug::RulesOutOfOrder)
+    /// Whether a counter's stored limit stays in force, because `spec` is the same or older.
+    fn keeps_limit(&self, stored_limit: &LimitSpec, spec: &LimitSpec) -> bool {
+        let operation = spec.limit.operation();
+        // These ask for that by version 0, under which one of them may also have created the counter.
+        let defers = spec.version == RulesVersion(0)
+            && (operation.hold().is_some()
+                || operation.is_report_or_refund()
+                || operation == Operation::Inspect)
+            && self.replication.has_feature_level_10();
+        stored_limit.same_version_and_parameters(spec)
+            || ((defers || spec.version < stored_limit.version) && !planted::is(Bug::RulesOutOfOrder))
+    }
 }
 
 impl<'a> Evaluator<'a> {
@@ -445,7 +453,7 @@ impl<'a> Evaluator<'a> {
     fn revisit(&mut self, i: usize, limit_index: usize, spec: &LimitSpec) {
         self.charge(i);
         let stored_limit = self.spec(self.touched[i].limit_ref);
-        if stored_limit.same_version_and_parameters(spec) || is_older(spec, stored_limit) {
+        if self.shard.keeps_limit(stored_limit, spec) {
             return;
         }
         let (old, at) = (stored_limit.limit.clone(), self.at);

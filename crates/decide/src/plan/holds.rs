@@ -4,9 +4,9 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use leasehold_limit::TokenRequest;
 use leasehold_limit::check::{Answer, Source};
 use leasehold_limit::rules::{OnUnavailable, Rule, Scope};
+use leasehold_limit::{Decision, TokenRequest};
 use leasehold_shard::{Demand, hold_key};
 
 use super::{AnswerPosition, Plan};
@@ -44,6 +44,12 @@ impl Plan {
                 ..demand
             });
         }
+    }
+
+    /// Whether the hold of an enforced rule has refused, given the decisions of all demands.
+    pub(crate) fn is_refused_by_hold(&self, decisions: &[Decision]) -> bool {
+        let mut holds = self.holds().zip(decisions.iter().skip(self.demands_without_holds()));
+        holds.any(|((index, ..), hold)| !hold.allowed && !self.answer(index).rule.shadow)
     }
 
     /// The number of demands that the answer shows.
