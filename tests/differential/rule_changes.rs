@@ -167,7 +167,8 @@ fn a_lockout_in_shadow_mode_refuses_nobody_once_the_rule_is_enforced() {
 
 #[test]
 fn settling_under_a_lower_burst_keeps_the_debt_of_other_requests() {
-    for (reported_before, used) in [(false, 50), (true, 51)] {
+    // A report before the change leaves a debt of 30. The usage beneath that is clipped to the new burst.
+    for (reported_before, used) in [(false, 50), (true, 31)] {
         simulate(async {
             let world = World::new(1, 1, &rules(&["limit: 100/day"]));
             let (process, report) =

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_consensus::transport::Identity;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control, NodeRecord, Refusal, Reply};
 use leasehold_model::{Nanos, NodeId};
@@ -189,23 +190,33 @@ fn was_leaving(inner: &Inner) -> bool {
     *inner.decommissioned.borrow() || is_leaving_with_shards_moved(&inner.control.borrow(), inner.data.node())
 }
 
+/// The addresses behind the seeds at which another node can answer.
+pub(super) async fn seeds_to_ask(inner: &Inner) -> Vec<String> {
+    let mut targets = Vec::new();
+    for seed in &inner.bootstrap_state.discovery_request().seeds {
+        targets.extend(resolve::addresses_to_dial(seed).await);
+    }
+    targets.retain(|address| !resolve::is_own_loopback(address, inner.transport.address()));
+    targets
+}
+
+/// The node that answers at `address`, if it belongs to any cluster.
+pub(super) async fn member_at(inner: &Inner, address: &str) -> Option<Identity> {
+    let request = inner.bootstrap_state.discovery_request().clone().encode();
+    inner.transport.call_address(address, DISCOVER, request, PROBE_TIMEOUT).await.ok()?.0
+}
+
 /// Updates the addresses of disconnected peers from the seeds and from gossip, since they may have changed while this node
 /// was down. Returns the seeds at which a node of another cluster answers.
 async fn rediscover_peers(inner: &Inner) -> Vec<String> {
     let mut foreign_seeds = Vec::new();
     let Some(me) = inner.transport.identity() else { return foreign_seeds };
     let disconnected = |node: NodeId| node != me.node && !inner.transport.peers().contains(&(node, true));
-    let mut targets = Vec::new();
-    for seed in &inner.bootstrap_state.discovery_request().seeds {
-        targets.extend(resolve::addresses_to_dial(seed).await);
-    }
-    for seed in &targets {
-        let request = inner.bootstrap_state.discovery_request().clone().encode();
-        let answer = inner.transport.call_address(seed, DISCOVER, request, PROBE_TIMEOUT).await;
-        match answer {
-            Ok((Some(peer), _)) if peer.cluster != me.cluster => foreign_seeds.push(seed.clone()),
-            Ok((Some(peer), _)) if disconnected(peer.node) => inner.transport.set_peer(peer.node, seed),
-            Ok(_) | Err(_) => {}
+    for seed in seeds_to_ask(inner).await {
+        match member_at(inner, &seed).await {
+            Some(peer) if peer.cluster != me.cluster => foreign_seeds.push(seed),
+            Some(peer) if disconnected(peer.node) => inner.transport.set_peer(peer.node, &seed),
+            Some(_) | None => {}
         }
     }
     let known = Arc::clone(&inner.control.borrow());

@@ -9,12 +9,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Inner;
-use crate::peers::calls::DISCOVER;
-use crate::peers::resolve;
+use super::contact::{member_at, seeds_to_ask};
 use crate::warnings::alarms::Alarm;
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Outlasts a check in which several seeds are silent.
 const ALARM_DURATION: Duration = Duration::from_secs(30);
 
@@ -43,14 +41,10 @@ fn is_member_missing(inner: &Inner) -> bool {
 
 /// The first seed at which a node of another cluster answers.
 async fn foreign_seed(inner: &Inner) -> Option<String> {
-    let (me, request) = (inner.transport.identity()?, inner.bootstrap_state.discovery_request());
-    for seed in &request.seeds {
-        for address in resolve::addresses_to_dial(seed).await {
-            let payload = request.clone().encode();
-            let answer = inner.transport.call_address(&address, DISCOVER, payload, PROBE_TIMEOUT).await;
-            if matches!(answer, Ok((Some(peer), _)) if peer.cluster != me.cluster) {
-                return Some(address);
-            }
+    let me = inner.transport.identity()?;
+    for seed in seeds_to_ask(inner).await {
+        if member_at(inner, &seed).await.is_some_and(|peer| peer.cluster != me.cluster) {
+            return Some(seed);
         }
     }
     None

@@ -185,7 +185,7 @@ impl Shard {
             .saturating_sub(self.credited_since(key, charged_at))
             .max(ask.min)
             .saturating_sub(refilled);
-        // A lower burst has clipped the charge, unless the bucket was in debt.
+        // A lower burst has clipped the charge. Usage beyond the former burst is debt, which was not clipped.
         let burst =
             self.stored_spec(key).filter(|_| self.refundable_usage(key, spec, at) <= spec.limit.cap());
         let clipped = burst.map_or(0, |stored| lowest.saturating_sub(stored.limit.cap()));
