@@ -10,8 +10,9 @@ use std::sync::Arc;
 use leasehold_limit::{Algorithm, Decision, Limit, Operation, Outstanding, State, TokenRequest};
 use leasehold_model::hash::PrehashedMap;
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
-use leasehold_shard::Bounds;
 use parking_lot::{Mutex, MutexGuard};
+
+use crate::retry_table::{RetryTable, remember};
 
 /// Locks that the counters are spread over. It also keeps a generation small enough to drop within a request.
 const STRIPES: u8 = 64;
@@ -19,9 +20,6 @@ const STRIPES: u8 = 64;
 const GENERATION_BYTES_MAX: usize = 512 << 10;
 /// A counter with its share of the map.
 const COUNTER_BYTES: usize = 256;
-/// Open reservations, or charges under request ids, in one generation. The estimate of a forgotten reservation stays charged,
-/// and the retry of a forgotten charge counts again.
-const REMEMBERED_MAX: usize = 16 << 10;
 
 /// A charge against a local counter.
 #[derive(Clone, Debug)]
@@ -52,8 +50,8 @@ pub(crate) struct BestEffortCounters {
     deciding: Mutex<()>,
     /// A recent and an older generation, by hold and by the half of the key that all regions' copies share.
     reservations: Mutex<[BTreeMap<(u64, u64), Estimate>; 2]>,
-    /// When demands with an id were charged, in two such generations.
-    charged_ids: Mutex<[BTreeMap<RetryKey, Stamp>; 2]>,
+    /// The demands with an id that were charged.
+    charged_ids: RetryTable<RetryKey, ()>,
 }
 
 /// What an open reservation charged to a local counter.
@@ -88,7 +86,7 @@ impl BestEffortCounters {
             stripes: (0..STRIPES).map(|_| Mutex::default()).collect(),
             deciding: Mutex::new(()),
             reservations: Mutex::default(),
-            charged_ids: Mutex::default(),
+            charged_ids: RetryTable::new(),
         }
     }
 
@@ -158,16 +156,12 @@ impl BestEffortCounters {
 
     /// Whether its counter has its charge already.
     fn is_retry(&self, demand: &BestEffortDemand, now: Stamp) -> bool {
-        let charged_at = |key| self.charged_ids.lock().iter().find_map(|charged| charged.get(&key).copied());
-        demand
-            .retry_key()
-            .and_then(charged_at)
-            .is_some_and(|at| now.since(at) < Bounds::default().retry_window)
+        demand.retry_key().and_then(|key| self.charged_ids.get(&key, now)).is_some()
     }
 
     fn remember_id(&self, demand: &BestEffortDemand, now: Stamp) {
         if let Some(key) = demand.retry_key().filter(|_| demand.cost > 0) {
-            remember(&self.charged_ids, key, now);
+            self.charged_ids.insert(key, (), now);
         }
     }
 
@@ -263,15 +257,6 @@ impl BestEffortCounters {
     fn stripe(&self, key: Key) -> MutexGuard<'_, Stripe> {
         self.stripes[usize::from(key.high.to_le_bytes()[0] % STRIPES)].lock()
     }
-}
-
-/// Inserts into the recent one of two generations. When that is full, the older one is forgotten.
-pub(crate) fn remember<K: Ord, V>(generations: &Mutex<[BTreeMap<K, V>; 2]>, key: K, value: V) {
-    let [recent, older] = &mut *generations.lock();
-    if recent.len() >= REMEMBERED_MAX {
-        *older = mem::take(recent);
-    }
-    recent.insert(key, value);
 }
 
 fn all_admit(demands: &[&BestEffortDemand], decisions: &[Decision]) -> bool {

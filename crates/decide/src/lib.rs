@@ -20,6 +20,7 @@ mod quotas;
 mod region;
 mod renamed;
 mod reservation;
+mod retry_table;
 mod shaping;
 pub mod sketch;
 pub mod top_keys;

@@ -10,16 +10,16 @@ use std::time::Duration;
 use leasehold_limit::Decision;
 use leasehold_limit::late::{GRACE, WhenLate, is_sent_overdue};
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
-use leasehold_shard::{Bounds, Demand};
-use parking_lot::Mutex;
+use leasehold_shard::Demand;
 use tokio::time::{Instant, sleep};
 
 use super::pending_costs::PendingGuard;
 use super::{Engine, PlanStatus, salted_by_operation};
-use crate::best_effort::{BestEffortCounters, remember};
+use crate::best_effort::BestEffortCounters;
 use crate::breaker::Probe;
 use crate::deadline::Deadline;
 use crate::plan::{Plan, Planner};
+use crate::retry_table::RetryTable;
 use crate::{Authority, CheckError, Host, Proposal};
 
 /// A failure that took less than this, and less than half its timeout, needs no breaker: the authority already fails fast.
@@ -33,13 +33,12 @@ const OVERDUE_CHECKS_MAX: usize = 512;
 pub(super) struct BestEffort {
     pub(super) counters: BestEffortCounters,
     origin: (Instant, Stamp),
-    /// What fallback reserves admitted under request ids, in two generations.
-    paid_from_reserves: Mutex<[BTreeMap<RetryKey, Paid>; 2]>,
+    /// What fallback reserves admitted under request ids.
+    paid_from_reserves: RetryTable<RetryKey, Vec<Option<Decision>>>,
 }
 
 /// A request's id, and its cost on each counter.
 type RetryKey = (RequestId, Vec<(Key, u64)>);
-type Paid = (Stamp, Vec<Option<Decision>>);
 
 impl BestEffort {
     pub(super) fn stamp(&self, at: Instant) -> Stamp {
@@ -52,7 +51,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         self.best_effort.get_or_init(|| BestEffort {
             counters: BestEffortCounters::new(),
             origin: (Instant::now(), Stamp(self.host.wall().0)),
-            paid_from_reserves: Mutex::default(),
+            paid_from_reserves: RetryTable::new(),
         })
     }
 
@@ -279,15 +278,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
             let key = (id, acquire.demands.iter().map(|demand| (demand.key, demand.ask.max)).collect());
             let (now, paid) =
                 (self.best_effort().stamp(Instant::now()), &self.best_effort().paid_from_reserves);
-            let earlier = paid.lock().iter().find_map(|generation| generation.get(&key).cloned());
-            if let Some((_, decisions)) =
-                earlier.filter(|(at, _)| now.since(*at) < Bounds::default().retry_window)
-            {
-                return decisions;
+            if let Some(earlier) = paid.get(&key, now) {
+                return earlier;
             }
             let decisions = decide();
             if decisions.iter().flatten().any(|decision| decision.granted > 0) {
-                remember(paid, key, (now, decisions.clone()));
+                paid.insert(key, decisions.clone(), now);
             }
             decisions
         });
