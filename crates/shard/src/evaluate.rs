@@ -227,10 +227,9 @@ impl Shard {
             effective_at(stored_limit, spec, at)
         };
         let is_recounted = is_callers_rate
-            && spec.limit.period() >= stored_limit.limit.period()
             && match state {
-                State::Counter(_) => spec.limit.period() != stored_limit.limit.period(),
-                State::Window(_) => true,
+                State::Counter(_) => spec.limit.period() > stored_limit.limit.period(),
+                State::Window(_) => spec.limit.period() >= stored_limit.limit.period(),
                 State::Bucket(_) | State::Queue(_) | State::Log(_) => false,
             };
         self.convert(&stored_limit.limit, &spec.limit, &mut state, since, out);

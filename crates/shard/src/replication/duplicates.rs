@@ -64,7 +64,7 @@ impl Shard {
 
     /// Undoes a settlement in the same way as a request, if `credit` removes a hold that this region has removed too.
     pub(super) fn undo_duplicate_settlement(&mut self, from: usize, credit: &Event, at: Stamp) -> Option<()> {
-        let may_be_hold = credit.spec.limit.n() == 1 && from < self.replication.own_region();
+        let may_be_hold = credit.may_remove_hold() && from < self.replication.own_region();
         let unseen = may_be_hold.then(|| self.replication.links[from].send_window.iter())?;
         let own = unseen.skip_while(|own| own.key != credit.key).find(|own| {
             matches!(own.spec.limit.operation(), Operation::Settle { hold, .. } if hold_key(own.key, hold) == credit.key)

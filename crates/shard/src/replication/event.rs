@@ -233,10 +233,14 @@ impl Event {
         if let Change::Reply { reply, .. } = &self.change { Some(reply.id) } else { None }
     }
 
+    /// Whether it credits a one-token counter, as a settlement does with its hold.
+    pub(super) fn may_remove_hold(&self) -> bool {
+        matches!(self.change, Change::Credit { .. }) && self.spec.limit.n() == 1
+    }
+
     /// Whether a peer with a higher index looks for its own attempt of the same call among its unacknowledged events.
     pub(super) fn may_concern_duplicate(&self) -> bool {
-        let may_remove_hold = matches!(self.change, Change::Credit { .. }) && self.spec.limit.n() == 1;
-        may_remove_hold
+        self.may_remove_hold()
             || matches!(self.change, Change::Revoke { .. })
             || self.effects().iter().any(Effect::is_refund)
     }

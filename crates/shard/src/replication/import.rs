@@ -59,9 +59,7 @@ impl Shard {
                 self.record_in_guard(frame.from_region, event);
             } else if event.has_expired(at) {
                 // The settlement that removed an expired hold may still count.
-                if matches!(event.change, Change::Credit { .. }) {
-                    self.undo_duplicate_settlement(frame.from_region, event, at);
-                }
+                self.undo_duplicate_settlement(frame.from_region, event, at);
                 self.adopt_newer_limit(event, at);
             } else {
                 self.apply_event(frame.from_region, event, at);
