@@ -142,12 +142,8 @@ struct Slot {
     seen: bool,
     /// The number of requests without a value.
     missing: u64,
-}
-
-impl Slot {
-    fn is_address(&self) -> bool {
-        ADDRESSES.contains(&&*normalize_name(&self.name))
-    }
+    /// Whether its name is a synonym of `ip`.
+    is_address: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -185,7 +181,14 @@ impl Fields {
             let given = |pairs: &[(String, String)]| {
                 pairs.iter().rfind(|pair| pair.0 == name).map(|pair| pair.1.clone())
             };
-            Slot { name: name.to_owned(), field: given(map), default: given(set), seen: false, missing: 0 }
+            Slot {
+                name: name.to_owned(),
+                field: given(map),
+                default: given(set),
+                seen: false,
+                missing: 0,
+                is_address: ADDRESSES.contains(&&*normalize_name(name)),
+            }
         };
         let slots = names.into_iter().map(slot).collect();
         Ok(Self {
@@ -288,15 +291,15 @@ impl Fields {
         let text = found.map(|(.., value)| value).or(default.as_deref())?;
         if let Some(client) = header.and_then(|header| self.proxies.client_behind(text, header)) {
             if !self.proxies.uses_default_networks {
-                return Some(self.canonical(name, &client.to_string()));
+                return Some(self.canonical(slot, &client.to_string()));
             }
             self.proxied_clients += 1;
         }
-        let mut value = self.canonical(name, text);
+        let mut value = self.canonical(slot, text);
         if name == "path" {
             // Akamai omits the slash. In other logs, such a value may not be a URL's path.
             if !value.starts_with('/') && matches!(found, Some((_, "reqPath", _))) {
-                value = self.canonical(name, &format!("/{text}"));
+                value = self.canonical(slot, &format!("/{text}"));
             }
             self.has_absolute_path |= value.starts_with('/');
         }
@@ -355,7 +358,7 @@ impl Fields {
 
     /// Where the client's address was missing or uncertain, or the paths are unlikely to match.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let partial = self.slots.iter().filter(|slot| slot.is_address() && slot.seen && slot.missing > 0);
+        let partial = self.slots.iter().filter(|slot| slot.is_address && slot.seen && slot.missing > 0);
         let partial = partial.map(|Slot { name, missing, .. }| {
             format!("requests without {name}: {missing}; log the client's address, or use --map {name}=FIELD")
         });
@@ -418,7 +421,7 @@ impl Fields {
         };
         let unit_exponent = with_unit.map(|(_, unit_exponent)| unit_exponent);
         let slots = self.slots.iter().enumerate();
-        let is_address = |slot: &Slot| is_forwarded || ADDRESSES.contains(&&*leaf) || slot.is_address();
+        let is_address = |slot: &Slot| is_forwarded || ADDRESSES.contains(&&*leaf) || slot.is_address;
         slots
             .filter_map(|(index, slot)| {
                 Some(SlotMatch {
@@ -433,10 +436,11 @@ impl Fields {
     }
 
     /// The value that `/v1/authorize` would pass to the rules.
-    fn canonical(&self, attribute: &str, text: &str) -> String {
-        let changed = match attribute {
+    fn canonical(&self, slot: usize, text: &str) -> String {
+        let Slot { name, is_address, .. } = &self.slots[slot];
+        let changed = match name.as_str() {
             "ip" => address(text).map(|ip| network_text(network_of(ip, self.v6_prefix))),
-            _ if ADDRESSES.contains(&&*normalize_name(attribute)) => address(text).map(|ip| ip.to_string()),
+            _ if *is_address => address(text).map(|ip| ip.to_string()),
             "path" if text.starts_with('/') => text.split(['?', '#']).next().map(str::to_owned),
             "path" => text
                 .split(['?', '#'])

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use leasehold_limit::address::{TrustedProxies, client_network, network_text, parse_network};
+use leasehold_service::config::AddressConfig;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
@@ -77,8 +78,8 @@ fn default_header() -> String {
     "x-forwarded-for".to_owned()
 }
 
-const fn default_v6_prefix() -> u8 {
-    64
+fn default_v6_prefix() -> u8 {
+    AddressConfig::default().v6_prefix
 }
 
 const fn default_cost() -> u64 {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use jiff::tz::TimeZone;
 use leasehold_limit::rules::Domain;
+use leasehold_service::config::AddressConfig;
 
 use crate::commands::rules::lint;
 use crate::failure::{Failure, Outcome};
@@ -61,7 +62,8 @@ pub(in crate::commands) struct LogFormat {
     #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
     trusted_proxies: Vec<String>,
     /// The prefix length by which IPv6 clients count, as in `addresses.v6_prefix`.
-    #[arg(long, value_name = "BITS", default_value_t = 64, value_parser = clap::value_parser!(u8).range(..=128))]
+    #[arg(long, value_name = "BITS", default_value_t = AddressConfig::default().v6_prefix)]
+    #[arg(value_parser = clap::value_parser!(u8).range(..=128))]
     v6_prefix: u8,
     /// How many lines a request may be out of order and still be replayed at its own time.
     #[arg(long, value_name = "LINES", default_value_t = 100_000)]
