@@ -11,6 +11,7 @@ mod cluster;
 mod commits;
 mod concurrent;
 mod cost;
+mod debts;
 mod denials;
 mod descriptors;
 mod duplicates;

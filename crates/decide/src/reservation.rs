@@ -54,7 +54,7 @@ pub(crate) struct ReservedCounter {
     /// Derives the hold's key from the counter's: see [`leasehold_shard::hold_key`].
     pub(crate) hold: u64,
     pub(crate) reserved: u64,
-    /// The counter's usage just after the reservation.
+    /// The counter's usage just after the reservation, including a bucket's debt.
     pub(crate) usage_after: u64,
     /// The [id](crate::Region::id) of the region that a regional counter belongs to. `None` for a global one.
     pub(crate) region: Option<u32>,

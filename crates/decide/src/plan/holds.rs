@@ -71,9 +71,10 @@ impl Plan {
     pub(crate) fn reserved_parts(&self, answer: &Answer, region: Option<&Region>) -> Vec<ReservedCounter> {
         let parts = self.holds().filter_map(|(index, position, hold)| {
             let demand = &self.demands[index];
-            // Settling brings its own operation, so keep only what a counter stores of its limit.
-            let limit = demand.spec(&self.limits)?.limit.stored();
-            let matched = &answer.descriptors[position.descriptor].matched[position.match_index];
+            let limit = &demand.spec(&self.limits)?.limit;
+            // Of several matches on one counter, the last shows how their demand left it.
+            let last = self.answer_positions[index];
+            let matched = &answer.descriptors[last.descriptor].matched[last.match_index];
             // Without the owner's reply, the hold tells whether the counter was charged.
             // A request that fails closed is only previewed, which says nothing of its earlier attempts.
             let is_previewed = answer.degraded && !answer.is_allowed();
@@ -87,7 +88,8 @@ impl Plan {
                 Kind::Tokens
             };
             let usage_after = decision
-                .map_or(0, |decision| limit.cap().saturating_sub(decision.remaining))
+                .map_or(0, |decision| limit.usage_after(decision))
+                .saturating_sub(self.cost_after(index, position))
                 .max(position.cost);
             Some(ReservedCounter {
                 rule: Arc::clone(&matched.rule.name),
@@ -98,7 +100,8 @@ impl Plan {
                 reserved: position.cost,
                 usage_after,
                 region: (matched.rule.scope == Scope::Region).then(|| region.map_or(0, Region::id)),
-                limit,
+                // Settling brings its own operation, so keep only what a counter stores of its limit.
+                limit: limit.stored(),
             })
         });
         parts.collect()

@@ -124,6 +124,12 @@ impl Plan {
         }
     }
 
+    /// What the matches behind the one at `position` add to the demand at `index`.
+    pub(super) fn cost_after(&self, index: usize, position: AnswerPosition) -> u64 {
+        let own = self.parts(index).find(|part| part.position == position);
+        own.map_or(0, |part| self.demands[index].ask.max.saturating_sub(part.total))
+    }
+
     fn parts(&self, index: usize) -> impl Iterator<Item = Part> {
         let last = Part { position: self.answer_positions[index], total: self.demands[index].ask.max };
         self.other_parts(last.position).iter().copied().chain([last])

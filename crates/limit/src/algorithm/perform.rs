@@ -101,6 +101,17 @@ impl Limit {
         }
     }
 
+    /// The usage that an admission under this limit's operation has left, rounded up. It includes the debt of a post-paid
+    /// bucket, which only the reset time shows. Any other debt counts as the capacity.
+    #[must_use]
+    pub fn usage_after(&self, decision: &Decision) -> u64 {
+        let may_be_in_debt = self.operation() == Operation::Overdraw && decision.remaining == 0;
+        // The last token is refilled in the last nanosecond.
+        let before_last = self.refill_in(Nanos(decision.reset_after.0.saturating_sub(1)));
+        let with_debt = before_last.filter(|_| may_be_in_debt).map_or(0, |units| units.saturating_add(1));
+        self.cap().saturating_sub(decision.remaining).max(with_debt)
+    }
+
     fn check_within(
         &self,
         wait_max: Nanos,

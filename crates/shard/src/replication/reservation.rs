@@ -185,11 +185,14 @@ impl Shard {
             .saturating_sub(self.credited_since(key, charged_at))
             .max(ask.min)
             .saturating_sub(refilled);
-        // A lower burst has clipped the charge. Usage beyond the former burst is debt, which was not clipped.
+        let unused = unused.min(lowest);
+        // A lower burst has clipped the tokens between it and the former one. Those beyond are debt, which was not clipped.
         let burst =
             self.stored_spec(key).filter(|_| self.refundable_usage(key, spec, at) <= spec.limit.cap());
-        let clipped = burst.map_or(0, |stored| lowest.saturating_sub(stored.limit.cap()));
-        let units = self.credit(key, spec, unused.min(lowest).saturating_sub(clipped), at);
+        let clipped = burst.map_or(0, |stored| {
+            lowest.min(spec.limit.cap()).saturating_sub(stored.limit.cap().max(lowest - unused))
+        });
+        let units = self.credit(key, spec, unused - clipped, at);
         self.log_credit_for_reservations(key, spec, units, at);
         self.export(key, spec, at, Change::Credit { units, reserved_at: Some(charged_at) });
     }
@@ -201,17 +204,19 @@ impl Shard {
         demands: &[Demand],
         acquired: &Acquired,
     ) {
-        if !demands.iter().any(|demand| demand.operation(limits) == Operation::Hold) {
+        let holds = demands.iter().filter(|demand| demand.operation(limits) == Operation::Hold);
+        let Some(ttl) = holds.filter_map(|hold| Some(hold.spec(limits)?.limit.period())).max() else {
             return;
-        }
+        };
         for (demand, decision) in demands.iter().zip(&acquired.decisions) {
+            let needed_for = decision.reset_after.min(ttl);
             if let Some(spec) = demand.spec(limits)
                 && matches!(spec.limit.fresh(), State::Bucket(_))
-                && (1..spec.limit.cap().saturating_sub(decision.remaining)).contains(&decision.granted)
-                && !self.logs_credits(demand.key, acquired.at.after(decision.reset_after))
+                && (1..spec.limit.usage_after(decision)).contains(&decision.granted)
+                && !self.logs_credits(demand.key, acquired.at.after(needed_for))
             {
                 // An empty log would be evicted. This entry is from before the reservation, which therefore ignores it.
-                self.append_credit(demand.key, spec, 1, acquired.at.before(Nanos(1)));
+                self.append_credit(demand.key, spec, 1, acquired.at.before(Nanos(1)), needed_for);
             }
         }
     }
@@ -223,7 +228,7 @@ impl Shard {
             && (operation.hold().is_some() || operation == Operation::Refund)
             && self.logs_credits(key, at)
         {
-            self.append_credit(key, spec, units, at);
+            self.append_credit(key, spec, units, at, Nanos::ZERO);
         }
     }
 
@@ -231,14 +236,25 @@ impl Shard {
         self.tenant_if_in_use(hold_key(key, CREDITS_SALT), at).is_some()
     }
 
-    /// An entry lasts twice the time that the bucket takes to refill, so that few reservations have to add one.
-    fn append_credit(&mut self, key: Key, spec: &LimitSpec, units: u64, credited_at: Stamp) {
-        let at = self.last();
-        let log = spec.side_log(
-            CREDITS_MAX,
-            spec.limit.charge_expiry(spec.limit.cap().saturating_mul(2), at).since(at),
-        );
-        self.change_counter(hold_key(key, CREDITS_SALT), &log, at, |limit, state, _| {
+    /// An entry lasts twice the time that the bucket takes to refill, so that few reservations have to add one. A reservation
+    /// in debt can need it for longer, so the period of a log in use never shrinks.
+    fn append_credit(
+        &mut self,
+        key: Key,
+        spec: &LimitSpec,
+        units: u64,
+        credited_at: Stamp,
+        needed_for: Nanos,
+    ) {
+        let (log_key, at) = (hold_key(key, CREDITS_SALT), self.last());
+        let in_use = self.stored_spec(log_key).filter(|_| self.logs_credits(key, at));
+        let two_refills = spec.limit.charge_expiry(spec.limit.cap().saturating_mul(2), at).since(at);
+        let needed = needed_for.0.saturating_mul(2);
+        // Rounded up, because the shard stores each distinct limit once.
+        let rounded = Nanos(needed.checked_next_power_of_two().unwrap_or(u64::MAX));
+        let period = if needed > two_refills.0 { rounded } else { two_refills };
+        let log = spec.side_log(CREDITS_MAX, in_use.map_or(period, |log| period.max(log.limit.period())));
+        self.change_counter(log_key, &log, at, |limit, state, _| {
             limit.record_past(state, at, units, credited_at, 0)
         });
     }
