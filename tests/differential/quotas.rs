@@ -515,5 +515,7 @@ fn the_charge_of_a_crash_is_shown_apart_and_spares_exact_quotas() {
         Call::check("a", 0).reset(&world.processes[0]).await;
         world.send(0, &Call::check("a", 7)).await;
         assert_eq!(usage("a").await, [(7, 0), (0, 0)]);
+        Call::check("unused", 0).reset(&world.processes[0]).await;
+        assert_eq!(usage("unused").await, [(0, 0), (0, 0)]);
     });
 }

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leasehold_limit::Limit;
 use leasehold_model::{Nanos, RulesVersion, Stamp};
 
 use crate::LimitSpec;
@@ -72,14 +73,19 @@ impl CoveredLimits {
         }
     }
 
-    /// Forgets the takeovers whose charge has left every counter. A sliding counter remembers two periods, and a bucket
-    /// can take many to refill.
+    /// When the charges of all takeovers will have left every counter. `None` if there are none.
+    pub(crate) fn charged_until(&self) -> Option<Stamp> {
+        let ends = self
+            .0
+            .iter()
+            .filter_map(|(spec, coverage)| Some(charge_end(&spec.limit, *coverage.takeovers.last()?)));
+        ends.max()
+    }
+
+    /// Forgets the takeovers whose charge has left every counter.
     pub(crate) fn expire(&mut self, at: Stamp) {
         self.0.retain(|spec, coverage| {
-            let limit = &spec.limit;
-            let charged_max = || limit.cap().min(limit.allowance() * TAKEOVERS_MAX as u64);
-            let period = || limit.period().max(limit.refill_time(charged_max()));
-            coverage.takeovers.retain(|&takeover| at.since(takeover).0 / 2 <= period().0);
+            coverage.takeovers.retain(|&takeover| at <= charge_end(&spec.limit, takeover));
             at < coverage.until || !coverage.takeovers.is_empty()
         });
     }
@@ -87,6 +93,13 @@ impl CoveredLimits {
     fn get(&self, spec: &LimitSpec) -> Option<&Coverage> {
         if self.is_empty() { None } else { self.0.get(&unversioned(spec)?) }
     }
+}
+
+/// When a takeover's charge has left every counter. A sliding counter remembers two periods, and a bucket can take many to refill.
+fn charge_end(limit: &Limit, takeover: Stamp) -> Stamp {
+    let charged_max = limit.cap().min(limit.allowance() * TAKEOVERS_MAX as u64);
+    let period = limit.period().max(limit.refill_time(charged_max));
+    takeover.after(period).after(period)
 }
 
 /// The limit without its version and per-request settings. `None` if it is always covered, or never.

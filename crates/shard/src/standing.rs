@@ -106,6 +106,12 @@ impl Shard {
         if limit.fresh_at(&state) <= at { limit.fresh() } else { state }
     }
 
+    /// Until when a counter that is not stored can have the charge of a takeover, under any limit.
+    pub(crate) fn takeovers_charged_until(&self) -> Option<Stamp> {
+        let short = self.leader_permissions.takeovers.last().map(|last| last.after(UNCOMMITTED_LOSS_MAX));
+        short.max(self.replication.covered_limits.charged_until())
+    }
+
     /// Whether a takeover would charge the counters under `spec` for what a leader admits from memory at `at`.
     pub(crate) fn standing_lease_covers(&self, spec: &LimitSpec, at: Stamp) -> bool {
         spec.limit.uncommitted_max() > 0 || self.replication.covered_limits.covers(spec, at)

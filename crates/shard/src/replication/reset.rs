@@ -16,6 +16,12 @@ use super::credit::PendingCredit;
 use super::event::{Change, Event};
 use crate::{LimitSpec, Shard};
 
+/// Derives the key of the record of a reset that found no usage. Peers do not learn of such a reset, so it must not prolong the
+/// total that they share.
+const UNUSED_SALT: u64 = u64::from_be_bytes(*b"no-usage");
+/// At this many records, a reset that finds no usage leaves the charge of takeovers.
+const RECORDS_MAX: usize = 4_096;
+
 /// The units that all resets of a counter have removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ResetTotal {
@@ -112,13 +118,22 @@ impl Shard {
             self.record_in_guard(region, &credit_event(key, &spec, units, at));
             let received_count = self.replication.links.iter().map(|link| link.received_count).collect();
             self.export(key, &spec, at, Change::Reset { total, id, received_count });
+        } else if let Some(until) = self.takeovers_charged_until()
+            && self.replication.resets.len() < RECORDS_MAX
+        {
+            // The counter's limit is unknown here, and with it whether takeovers have charged it.
+            let total = ResetTotal { units: 0, until, at };
+            self.replication.resets.insert(unused_key(key), Resets { total, ..Resets::default() });
         }
     }
 
     /// When a counter was last reset, if the usage of that time would still count. Otherwise zero.
     pub(crate) fn last_reset(&self, key: Key, at: Stamp) -> Stamp {
-        let total = self.replication.resets.get(&key).map(|resets| resets.total);
-        total.filter(|total| at < total.until).map_or(Stamp::ZERO, |total| total.at)
+        let of_record = |key: Key| {
+            let total = self.replication.resets.get(&key).map(|resets| resets.total);
+            total.filter(|total| at < total.until).map_or(Stamp::ZERO, |total| total.at)
+        };
+        of_record(key).max(of_record(unused_key(key)))
     }
 
     /// Merges a peer's reset with those known here, and sends this region's correction.
@@ -219,6 +234,10 @@ impl Shard {
         resets.spec = Some(Arc::clone(spec));
         resets
     }
+}
+
+const fn unused_key(key: Key) -> Key {
+    Key { high: key.high ^ UNUSED_SALT, low: key.low }
 }
 
 /// A region's own usage after a change. Credits of other usage, and charges that undo them, leave it as it is.

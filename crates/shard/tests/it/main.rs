@@ -15,6 +15,7 @@ mod retries;
 mod review;
 mod rule_change;
 mod sessions;
+mod takeovers;
 mod traffic;
 mod usage;
 
