@@ -24,7 +24,7 @@ pub use crate::renamed::in_ledger::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_limit::{Limit, Outstanding, State};
-use leasehold_model::{Key, Stamp};
+use leasehold_model::{Key, Nanos, Stamp};
 
 use self::entry::{Counter, GrantResources, KeyEntry, Outcome};
 use self::slots::{Slot, Slots};
@@ -59,6 +59,15 @@ pub struct LedgerOutcome {
     pub counter: bool,
     /// Whether the counter or the ledger changed.
     pub changed: bool,
+}
+
+/// How much a ledger may record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LedgerBounds {
+    /// Leases plus holder entries, over all keys.
+    pub entries_max: usize,
+    /// A holder's entry lasts for a lease's lifetime and its gate, but for at most this much of the gate.
+    pub gate_max: Nanos,
 }
 
 impl Ledger {
@@ -104,12 +113,25 @@ impl Ledger {
         ask: &LeaseRequest,
         entries_max: usize,
     ) -> LedgerOutcome {
+        self.ask_within(limit, state, at, ask, LedgerBounds { entries_max, gate_max: Nanos::MAX })
+    }
+
+    /// As [`Ledger::ask`], with all bounds.
+    pub fn ask_within(
+        &mut self,
+        limit: &Limit,
+        state: &mut State,
+        at: Stamp,
+        ask: &LeaseRequest,
+        LedgerBounds { entries_max, gate_max }: LedgerBounds,
+    ) -> LedgerOutcome {
         self.settle(ask.key, limit, state, at);
         let slot_due = self.slots.peek(ask.edge, ask.slot, at) == Slot::NeedsWrite;
         let resources = GrantResources {
             id: LeaseId(self.next),
             slot: self.slots.update(ask.edge, ask.slot, at),
             room: entries_max.saturating_sub(self.entries),
+            gate_max,
         };
         let mut counter = Counter { limit, state, at };
         let Outcome { leased, counter, changed } =
@@ -130,6 +152,19 @@ impl Ledger {
         ask: &LeaseRequest,
         entries_max: usize,
     ) -> Option<LeaseReply> {
+        self.settled_within(limit, state, at, ask, LedgerBounds { entries_max, gate_max: Nanos::MAX })
+    }
+
+    /// As [`Ledger::settled`], with all bounds.
+    #[must_use]
+    pub fn settled_within(
+        &self,
+        limit: &Limit,
+        state: &State,
+        at: Stamp,
+        ask: &LeaseRequest,
+        LedgerBounds { entries_max, gate_max }: LedgerBounds,
+    ) -> Option<LeaseReply> {
         let slot = match self.slots.peek(ask.edge, ask.slot, at) {
             Slot::Unchanged(slot) => Some(slot),
             Slot::None => None,
@@ -149,7 +184,7 @@ impl Ledger {
         entry.drop_expired(at, &mut totals);
         let dropped = self.keys.get(&ask.key).map_or(0, KeyEntry::len) - entry.len();
         let room = entries_max.saturating_sub(self.entries - dropped);
-        let resources = GrantResources { id: LeaseId(self.next), slot, room };
+        let resources = GrantResources { id: LeaseId(self.next), slot, room, gate_max };
         let mut state = state.clone();
         let outcome = entry.ask(&mut Counter { limit, state: &mut state, at }, ask, resources, &mut totals);
         (!outcome.changed).then_some(outcome.leased)

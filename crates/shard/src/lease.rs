@@ -4,14 +4,18 @@
 //! expired leases. Cleanup here only frees memory and updates the totals.
 
 use leasehold_lease::LeaseReply;
-use leasehold_lease::ledger::{LeaseRecord, Totals};
-use leasehold_model::{Key, Stamp};
+use leasehold_lease::ledger::{LeaseRecord, LedgerBounds, Totals};
+use leasehold_model::{Key, Nanos, Stamp};
 
 use crate::evaluate::{LimitRef, TouchedCounter};
 use crate::hash::fingerprint_lease;
 use crate::replies::CachedReply;
 use crate::table::StateRef;
 use crate::{LeaseCommand, LimitSpec, Refusal, Reply, Shard};
+
+/// A holder's demand is kept for at most this much of its gate, which under a slow limit can be days. A holder that still has
+/// demand asks again within a minute, and renews its entry with one commit in half of this time.
+const DEMAND_GATE_MAX: Nanos = Nanos::from_secs(600);
 
 impl Shard {
     pub(crate) fn lease(&mut self, limits: &[LimitSpec], command: &LeaseCommand, at: Stamp) -> Reply {
@@ -36,7 +40,7 @@ impl Shard {
             (self.ledger.totals().spent, self.ledger.oldest_reported_grant(ask, at));
         // A strict limit may give less than was requested.
         let restricted = self.restrict_strict_lease(spec, ask, at);
-        let mut outcome = self.ledger.ask(limit, state, at, &restricted, self.leases_max());
+        let mut outcome = self.ledger.ask_within(limit, state, at, &restricted, self.ledger_bounds());
         let is_counter_changed = outcome.counter;
         if is_counter_changed {
             self.store_touched(limits, touched, at);
@@ -68,11 +72,10 @@ impl Shard {
             return Some(Reply::Refused(Refusal::Malformed));
         };
         let limit = self.limit_of(touched.limit_ref, limits);
-        let (spec, ask) = (&limits[limit_index], &command.ask);
+        let (spec, ask, state) = (&limits[limit_index], &command.ask, touched.state.as_ref()?);
         let restricted = self.restrict_strict_lease(spec, ask, at);
         // `None` unless the ledger would deny the request and stay unchanged.
-        let mut denial =
-            self.ledger.settled(limit, touched.state.as_ref()?, at, &restricted, self.leases_max())?;
+        let mut denial = self.ledger.settled_within(limit, state, at, &restricted, self.ledger_bounds())?;
         touched.end_at_expiry(&mut denial.retry_after, [&mut denial.reset_after]);
         (denial.remaining == 0 || !self.starts_claim(spec, ask, at))
             .then(|| Reply::Leased(self.with_strict_retry_time(spec, ask, denial)))
@@ -146,8 +149,12 @@ impl Shard {
         Some((touched, limit_index))
     }
 
-    fn leases_max(&self) -> usize {
-        usize::try_from(self.bounds.leases_max).unwrap_or(usize::MAX)
+    fn ledger_bounds(&self) -> LedgerBounds {
+        LedgerBounds {
+            entries_max: usize::try_from(self.bounds.leases_max).unwrap_or(usize::MAX),
+            // Older replicas keep it for the whole gate, and must reach the same state.
+            gate_max: if self.replication.has_feature_level_10() { DEMAND_GATE_MAX } else { Nanos::MAX },
+        }
     }
 }
 

@@ -62,6 +62,8 @@ pub(super) struct GrantResources {
     pub(super) slot: Option<u16>,
     /// Leases and holders that there is room for.
     pub(super) room: usize,
+    /// See [`LedgerBounds::gate_max`](super::LedgerBounds::gate_max).
+    pub(super) gate_max: Nanos,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -185,7 +187,8 @@ impl KeyEntry {
         counter_changed |= taken;
         let mut changed = counter_changed;
         if wants_lease && is_tracked {
-            let until = counter.at.after(owner_lifetime(lifetime)).after(gate.unwrap_or(Nanos::ZERO));
+            let wait = gate.unwrap_or(Nanos::ZERO).min(resources.gate_max);
+            let until = counter.at.after(owner_lifetime(lifetime)).after(wait);
             changed |= self.record_demand(
                 index,
                 Holder { edge: ask.edge, rate: ask.rate, until },

@@ -204,6 +204,27 @@ fn at_the_bound_of_leases_needs_are_met_and_nothing_is_lent() {
 }
 
 #[test]
+fn the_demand_for_a_used_up_slow_limit_leaves_the_ledger_within_minutes() {
+    // The second limit is too small to lease.
+    for (algorithm, n) in
+        [(Algorithm::TokenBucket { burst: 50 }, 50), (Algorithm::FixedWindow(Window::Epoch), 1)]
+    {
+        let limit = Limit::new(algorithm, n, secs(30 * 86_400)).expect("valid");
+        // Below feature level 10, older replicas must reach the same state.
+        for (shard, held) in [(Shard::standalone(Bounds::default()), 0), (Shard::new(Bounds::default()), 1)] {
+            let mut bench = Bench::new([LimitSpec { limit: limit.clone(), ..bucket(1) }]);
+            bench.shard = shard;
+            bench.acquire(secs(0), [take(1, n)]);
+            bench.lease(secs(0), wants(1, 1, 5));
+            assert_eq!(bench.shard.leases_held(), 1);
+            assert!(bench.settled(secs(60), None, wants(1, 1, 5)).is_some(), "a denial needs no entry");
+            bench.batch(secs(900), []);
+            assert_eq!(bench.shard.leases_held(), held, "{limit:?}");
+        }
+    }
+}
+
+#[test]
 fn an_ask_under_a_limit_that_is_not_there_is_malformed() {
     let mut bench = Bench::new([bucket(100)]);
     let command = Command::Lease(LeaseCommand { id: None, limit: 1, ask: wants(1, 1, 5) });
