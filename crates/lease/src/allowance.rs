@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use leasehold_limit::{Algorithm, CalendarUnit, Decision, Limit, Share, State, TokenRequest, Window, Zone};
+use leasehold_limit::{Algorithm, Decision, Limit, Share, State, TokenRequest, Window};
 use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{BootTime, Key, Nanos, Stamp};
 
@@ -28,28 +28,14 @@ fn limit_for_share(limit: &Limit, share: Share) -> Option<Limit> {
     let spans = match scaled.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => return Some(scaled),
         Algorithm::Shaper { .. } => return None,
-        Algorithm::FixedWindow(Window::Calendar { unit, zone }) => longest(*unit, zone),
-        Algorithm::FixedWindow(Window::Epoch) | Algorithm::SlidingLog => scaled.period(),
-        // A sliding counter's estimate spans two windows.
-        Algorithm::SlidingCounter => Nanos(scaled.period().0.checked_mul(2)?),
+        Algorithm::FixedWindow(Window::Calendar { unit, zone }) => unit.longest(zone),
+        // In no interval does a log admit more than a sliding counter can.
+        Algorithm::FixedWindow(Window::Epoch) | Algorithm::SlidingLog | Algorithm::SlidingCounter => {
+            scaled.period()
+        }
     };
     let period = spans.0.checked_add(log_interval(spans).0)?;
     Limit::new(Algorithm::SlidingLog, scaled.n(), Nanos(period)).ok()
-}
-
-/// The longest that a window of a calendar unit can last.
-fn longest(unit: CalendarUnit, zone: &Zone) -> Nanos {
-    const DAY_SECS: u64 = 86_400;
-    let secs = match unit {
-        CalendarUnit::Minute => 60,
-        CalendarUnit::Hour => 3_600,
-        CalendarUnit::Day => DAY_SECS,
-        CalendarUnit::Week => 7 * DAY_SECS,
-        CalendarUnit::Month => 31 * DAY_SECS,
-        CalendarUnit::Year => 366 * DAY_SECS,
-    };
-    // No time zone ever moved its clocks by more than a day.
-    Nanos::from_secs(if zone.name() == "UTC" { secs } else { secs + secs.min(DAY_SECS) })
 }
 
 fn log_interval(span: Nanos) -> Nanos {

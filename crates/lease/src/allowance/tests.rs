@@ -1,5 +1,7 @@
 //! A holder's share of a fallback reserve, its *allowance*, is never exceeded, and fills from empty.
 
+use leasehold_limit::{CalendarUnit, Zone};
+
 use super::*;
 
 const KEY: Key = Key { high: 1, low: 2 };
@@ -8,10 +10,6 @@ const SHARES: u32 = 8;
 
 fn bucket(burst: u64, n: u64, period: Nanos) -> Limit {
     Limit::new(Algorithm::TokenBucket { burst }, n, period).expect("numbers that make a limit")
-}
-
-fn window(n: u64) -> Limit {
-    Limit::new(Algorithm::FixedWindow(Window::Epoch), n, Nanos::from_secs(60)).expect("a window")
 }
 
 fn secs(secs: u64) -> BootTime {
@@ -45,29 +43,40 @@ fn a_share_begins_empty_and_fills_at_its_own_rate() {
     assert_eq!(admitted(&mut allowances, &limit, share, 20, 100), 0);
 }
 
-#[test]
-fn a_windows_share_holds_in_every_span_as_long_as_a_window() {
+/// Spends a share of 10 for ten windows that last up to `window_secs`.
+#[track_caller]
+fn check_window_share(limit: &Limit, window_secs: u64) {
     let share = Share::each(800_000, 8);
     let mut allowances = holding_slot_3();
     let mut spent = Vec::new();
-    for at in 0..600 {
-        let units = admitted(&mut allowances, &window(100), share, 3, at);
-        spent.push(units);
+    for at in (0..600).map(|step| step * window_secs / 60) {
+        allowances.handle_slot(3, secs(at), secs(at));
+        spent.push(admitted(&mut allowances, limit, share, 3, at));
         let span = spent.iter().rev().take(60).sum::<u64>();
-        assert!(span <= 10, "{span} within a minute, at second {at}");
+        assert!(span <= 10, "{span} within a window, at second {at}");
     }
-    // Less than 100, because the share is counted in a sliding log that is a 64th longer than a window and rounds the
-    // times of spends up.
-    assert!(spent.iter().sum::<u64>() >= 80, "{}", spent.iter().sum::<u64>());
+    // Less than 100, because the share starts empty, and is counted in a sliding log that is a little longer than a window.
+    assert!(spent.iter().sum::<u64>() >= 80, "{} under {limit:?}", spent.iter().sum::<u64>());
 }
 
 #[test]
-fn a_calendar_windows_share_assumes_the_longest_window() {
-    for (zone, hours) in [(Zone::utc(), 24), (Zone::new("Europe/Berlin").expect("a zone"), 48)] {
-        let day = Window::Calendar { unit: CalendarUnit::Day, zone };
-        let limit = Limit::new(Algorithm::FixedWindow(day), 100, Nanos::ZERO).expect("a day");
-        let local = limit_for_share(&limit, Share::WHOLE).expect("all of it");
-        assert_eq!((local.algorithm(), local.period().secs_ceil() / 3_600), (&Algorithm::SlidingLog, hours));
+fn a_windows_share_holds_in_every_span_as_long_as_a_window() {
+    for algorithm in [Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog, Algorithm::SlidingCounter]
+    {
+        check_window_share(&Limit::new(algorithm, 100, Nanos::from_secs(60)).expect("a window"), 60);
+    }
+}
+
+#[test]
+fn a_calendar_windows_share_returns_after_its_longest_window() {
+    for (zone, day_hours) in [("UTC", 24), ("Europe/Berlin", 25), ("Antarctica/Troll", 26)] {
+        let units =
+            [(CalendarUnit::Minute, 60), (CalendarUnit::Hour, 3_600), (CalendarUnit::Day, day_hours * 3_600)];
+        for (unit, window_secs) in units {
+            let window = Window::Calendar { unit, zone: Zone::new(zone).expect("a zone") };
+            let limit = Limit::new(Algorithm::FixedWindow(window), 100, Nanos::ZERO).expect("a window");
+            check_window_share(&limit, window_secs);
+        }
     }
 }
 

@@ -10,12 +10,32 @@ use jiff::{Timestamp, ToSpan};
 use leasehold_model::{Nanos, Stamp};
 
 use super::window::Bounds;
-use crate::CalendarUnit;
+use crate::{CalendarUnit, Zone};
 
 #[cfg(test)]
 mod tests;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
+/// The most that a zone sets its clocks back. A test checks it against the compiled-in database.
+const STEP_BACK_SECS_MAX: u64 = 3 * 3_600;
+
+impl CalendarUnit {
+    /// No present or future window of this unit lasts longer in `zone`.
+    #[must_use]
+    pub fn longest(self, zone: &Zone) -> Nanos {
+        let step_back_secs = if zone.name() == "UTC" { 0 } else { STEP_BACK_SECS_MAX };
+        let of_days = |days: u64| days * 86_400 + step_back_secs;
+        Nanos::from_secs(match self {
+            // A step of the clock can only shorten these.
+            Self::Minute => 60,
+            Self::Hour => 3_600,
+            Self::Day => of_days(1),
+            Self::Week => of_days(7),
+            Self::Month => of_days(31),
+            Self::Year => of_days(366),
+        })
+    }
+}
 
 /// The calendar window that `at` lies in.
 pub(super) fn bounds(unit: CalendarUnit, zone: &TimeZone, at: Stamp) -> Bounds {

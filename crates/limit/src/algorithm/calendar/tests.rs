@@ -4,8 +4,9 @@ use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use leasehold_model::{Nanos, Stamp};
 
-use super::bounds;
+use super::{NANOS_PER_SECOND, bounds, next_offset_change, second_of};
 use crate::CalendarUnit::{self, Day, Hour, Minute, Month, Week, Year};
+use crate::Zone;
 
 fn zone(name: &str) -> TimeZone {
     TimeZoneDatabase::bundled().get(name).unwrap()
@@ -92,6 +93,22 @@ fn windows_of_every_zone_join_without_gap_from_the_first_stamp_to_the_last() {
                 assert_eq!(first.until_end.0, window.until_end.0.saturating_add(at.0 - window.start.0));
                 let Some(end) = at.0.checked_add(window.until_end.0) else { continue };
                 assert_eq!(bounds(unit, &zone, Stamp(end)).start, Stamp(end), "{unit:?} of {at} in {name}");
+            }
+        }
+    }
+}
+
+#[test]
+fn no_change_of_offset_makes_a_window_outlast_the_longest() {
+    let [from, until] = ["2020-01-01T00:00", "2040-01-01T00:00"].map(|utc| second_of(stamp(utc)));
+    for zone in TimeZoneDatabase::bundled().available().filter_map(|name| Zone::new(name.as_str()).ok()) {
+        let changes = std::iter::successors(Some(from), |&last| next_offset_change(zone.tz(), last));
+        for second in changes.take_while(|&second| second < until).flat_map(|second| [second - 1, second]) {
+            let at = Stamp(u64::try_from(second).unwrap() * NANOS_PER_SECOND);
+            for unit in [Minute, Hour, Day, Week, Month, Year] {
+                let window = bounds(unit, zone.tz(), at);
+                let length = at.after(window.until_end).since(window.start);
+                assert!(length <= unit.longest(&zone), "{unit:?} of {at} in {}", zone.name());
             }
         }
     }
