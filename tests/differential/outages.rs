@@ -18,7 +18,11 @@ const RESERVES: [&str; 2] = [
 
 /// Every process has served one other user, long enough ago for its shares to fill.
 async fn with_full_shares(regions: usize, rng: &mut Rng, fields: &[&str]) -> World {
-    let world = World::new(regions, rng.below(u64::MAX), &rules(fields));
+    with_full_shares_under(regions, rng, &rules(fields)).await
+}
+
+async fn with_full_shares_under(regions: usize, rng: &mut Rng, text: &str) -> World {
+    let world = World::new(regions, rng.below(u64::MAX), text);
     for process in 0..6 {
         world.send(process, &Call::check("other", 1)).await;
     }
@@ -115,6 +119,57 @@ fn only_a_reserve_that_has_grown_starts_empty() {
 
         expect(admitted == expected, (admitted, before))
     });
+}
+
+#[test]
+fn a_changed_override_empties_only_the_shares_of_its_own_keys() {
+    /// Values with their limits. A share is a twelfth.
+    type Overrides = &'static [(&'static str, u64)];
+    const UNRELATED: Overrides = &[("12.0.0.0/8", 60)];
+    const CASES: [(Overrides, Overrides, &str, u64); 14] = [
+        (&[], &[("10.0.0.0/8", 60)], "10.0.0.1", 0),
+        (&[], &[("10.0.0.0/8", 60)], "11.0.0.1", 10),
+        (&[], &[("10.0.0.0/8", 60)], "a", 10),
+        (&[("10.0.0.0/8", 240)], &[("10.0.0.0/8", 60)], "10.0.0.1", 0),
+        (&[("10.0.0.0/8", 240)], &[], "10.0.0.1", 0),
+        (&[("10.0.0.0/8", 240)], &[], "11.0.0.1", 10),
+        (&[("10.0.0.0/8", 60), ("10.1.0.0/16", 240)], &[("10.0.0.0/8", 60)], "10.1.0.1", 0),
+        (&[("10.0.0.0/8", 60), ("10.1.0.0/16", 240)], &[("10.0.0.0/8", 60)], "10.2.0.1", 5),
+        (&[("10.1.0.0/16", 240)], &[("10.0.0.0/8", 60), ("10.1.0.0/16", 240)], "10.1.0.1", 20),
+        (&[("10.0.0.1", 240)], &[("10.0.0.0/8", 60), ("10.0.0.1", 240)], "10.0.0.1", 20),
+        (&[], &[("2001:db8::/32", 60)], "2001:db8::/64", 0),
+        (&[], &[("2001:db8::/120", 60)], "2001:db8::/64", 0),
+        (&[], &[("2001:db8::/120", 60)], "2001:db8:0:1::/64", 10),
+        (&[], &[("a", 60)], "a", 0),
+    ];
+    let text = |overrides: &[(&str, u64)]| {
+        let one = |(value, n): &(&str, u64)| {
+            format!("{{ limit: r0, values: ['{value}'], set: {{ limit: {n}/10min }} }}")
+        };
+        let list = overrides.iter().map(one).collect::<Vec<_>>().join(", ");
+        format!("{}overrides: [{list}]", rules(&[&format!("{}, algorithm: sliding_log", RESERVES[0])]))
+    };
+    for ((before, after, user, expected), regions) in
+        CASES.into_iter().flat_map(|case| [(case, 1), (case, 3)])
+    {
+        sweep(2, async |mut rng| {
+            let world = with_full_shares_under(regions, &mut rng, &text(before)).await;
+
+            world.set_rules(&text(after));
+            pause(1_000).await;
+            // A later change must not hide it.
+            world.set_rules(&text(&[after, UNRELATED].concat()));
+            world.cluster.commit_ms.store(1_000_000, Relaxed);
+            let (process, mut admitted) = (rng.index(6), 0);
+            for _ in 0..25 {
+                admitted +=
+                    u64::from(world.send(process, &Call::check(user, 1).hurried()).await.is_allowed());
+                pause(50).await;
+            }
+
+            expect(admitted == expected, (admitted, before, after, user, regions))
+        });
+    }
 }
 
 #[test]

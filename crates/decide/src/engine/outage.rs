@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_limit::Decision;
+use leasehold_limit::check::Request;
 use leasehold_limit::late::{GRACE, WhenLate, is_sent_overdue};
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use leasehold_shard::Demand;
@@ -152,8 +153,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if !has_id && let Some(reports) = fallback.reports() {
             self.propose_in_background(reports, deadline);
         }
-        let _pending = self.await_pending_costs(&fallback, deadline).await;
-        self.spend_reserve(&mut fallback, planner.request.request_id, false);
+        let _pending = self.await_pending_costs(planner.request, &fallback, deadline).await;
+        self.spend_reserve(&mut fallback, planner.request, planner.request.request_id, false);
         let is_refused = self.is_refused_by_best_effort(&fallback);
         let reachable = || {
             let mut plan = planner.plan()?;
@@ -176,7 +177,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         let status = self.decide_within_key_limit(plan, reachable, planner, deadline).await?;
         if status == PlanStatus::Done && plan.is_admitted() {
-            self.spend_reserve(&mut fallback, planner.request.request_id, true);
+            self.spend_reserve(&mut fallback, planner.request, planner.request.request_id, true);
             plan.copy_outcomes_from(&fallback);
         }
         Ok(status)
@@ -227,10 +228,15 @@ impl<A: Authority, H: Host> Engine<A, H> {
 
     /// Waits, for most of the timeout, while requests in flight may use up the fallback. It would then refuse this request
     /// after the owners have charged it.
-    async fn await_pending_costs(&self, fallback: &Plan, deadline: Deadline) -> Option<PendingGuard<'_>> {
+    async fn await_pending_costs(
+        &self,
+        request: &Request<'_>,
+        fallback: &Plan,
+        deadline: Deadline,
+    ) -> Option<PendingGuard<'_>> {
         let fits = |costs: &BTreeMap<Key, u64>| {
             let mut plan = fallback.with_added_costs(costs);
-            self.spend_reserve(&mut plan, None, false);
+            self.spend_reserve(&mut plan, request, None, false);
             plan.is_admitted() && self.refusal_beside(&plan, costs, Instant::now()).is_none()
         };
         let for_owners = deadline.left(Instant::now()) / 4;
@@ -251,7 +257,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let mut plan = planner.plan()?;
         if plan.has_reserve() && !plan.is_refused() {
             let charge = !self.is_refused_by_best_effort(&plan);
-            self.spend_reserve(&mut plan, planner.request.request_id, charge);
+            self.spend_reserve(&mut plan, planner.request, planner.request.request_id, charge);
         }
         Ok(plan)
     }
@@ -269,9 +275,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     /// A retry gets the decisions that admitted its first attempt.
-    fn spend_reserve(&self, plan: &mut Plan, id: Option<RequestId>, charge: bool) {
+    fn spend_reserve(&self, plan: &mut Plan, request: &Request<'_>, id: Option<RequestId>, charge: bool) {
         let Some(active) = plan.has_reserve().then(|| self.host.active()).flatten() else { return };
-        let (acquire, limits) = (plan.as_reserve_demands(), plan.reserve_limits(&active.book));
+        let (acquire, limits) = (plan.as_reserve_demands(), plan.reserve_limits(&active.book, request));
         let decide = if charge { A::stand_in } else { A::preview_stand_in };
         let decide = || decide(&self.authority, &acquire, &limits, plan.terms());
         let decisions = id.map_or_else(decide, |id| {

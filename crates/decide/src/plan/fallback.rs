@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_limit::check::{Outcome, RuleAnswer, Source};
+use leasehold_limit::check::{Outcome, Request, RuleAnswer, Source};
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::RuleBook;
 use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
@@ -89,13 +89,15 @@ impl Plan {
     }
 
     /// The limits of [`Self::as_reserve_demands`], each with the [version of its reserve](RuleBook::reserve_version).
-    pub(crate) fn reserve_limits(&self, book: &RuleBook) -> Vec<LimitSpec> {
+    pub(crate) fn reserve_limits(&self, book: &RuleBook, request: &Request<'_>) -> Vec<LimitSpec> {
         let mut limits = self.limits.to_vec();
         for (index, spec) in (0..).zip(&mut limits) {
             let own =
                 self.demands.iter().zip(&self.answer_positions).filter(|(demand, _)| demand.limit == index);
-            let versions = own
-                .map(|(demand, &position)| book.reserve_version(&self.answer_at(position).rule, demand.key));
+            let versions = own.map(|(_, &position)| {
+                let attributes = &request.descriptors[position.descriptor].attributes;
+                book.reserve_version(&self.answer_at(position).rule, attributes)
+            });
             spec.version = versions.max().unwrap_or(spec.version);
         }
         limits

@@ -107,6 +107,15 @@ impl Rule {
         })
     }
 
+    /// The values of `per` that select the counter for these attributes.
+    pub(super) fn counted_values(&self, attributes: &[Attribute<'_>]) -> Vec<Option<Vec<u8>>> {
+        let view =
+            RuleView { conditions: self.conditions(), keys: &self.keys, common: SharedFields::of(self) };
+        self.options.normalizers.with_normalized(attributes, |values| {
+            self.per.iter().map(|one| view.value(self, values, &one.attribute).map(Cow::into_owned)).collect()
+        })
+    }
+
     /// [`Self::when`], then the predicates, each with its attribute.
     pub(super) fn conditions(&self) -> impl Iterator<Item = (&str, Comparison<'_>)> + Clone {
         let plain = self.when.iter().map(|one| (&*one.attribute, one.pattern.comparison()));

@@ -12,7 +12,7 @@ use leasehold_model::Key;
 pub use self::restriction::Restriction;
 pub use self::stored::{StoredOverride, StoredOverrides};
 use self::table::{ByNetwork, OverrideLimit};
-pub(super) use self::table::{ExactOverrides, OverrideTable};
+pub(super) use self::table::{ExactOverrides, NetworkChanges, OverrideTable};
 use super::error::{Report, did_you_mean, quoted};
 use super::fields::{Fields, collect_all_or_none, expect_list, expect_text};
 use super::limit_fields::read_unlimited_or_blocked;

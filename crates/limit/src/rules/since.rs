@@ -9,9 +9,12 @@ use std::sync::Arc;
 use leasehold_model::hash::PrehashedMap;
 use leasehold_model::{Key, RulesVersion, Stamp};
 
+use super::overrides::NetworkChanges;
 use super::{Domain, Matched, Rule, RuleBook};
+use crate::check::Attribute;
 
-/// Beyond this many changed overrides of a domain, all its limits count as changed.
+/// Beyond this many changed overrides of a domain, all its limits count as changed. A rule forgets the earlier changes of
+/// its networks beyond as many.
 const CHANGED_OVERRIDES_MAX: usize = 32 << 10;
 
 /// When a domain's limits last changed.
@@ -24,6 +27,8 @@ pub(super) struct ChangeTimes {
     by_counter: PrehashedMap<Key, (Stamp, RulesVersion)>,
     /// For each rule, the last rule set that may have moved tokens from its owners to its fallback reserve.
     reserve_versions: BTreeMap<Arc<str>, RulesVersion>,
+    /// Only of the rules with a `local_share`.
+    network_changes: BTreeMap<Arc<str>, NetworkChanges>,
 }
 
 impl RuleBook {
@@ -43,13 +48,20 @@ impl RuleBook {
         }
     }
 
-    /// The version since which the owner has kept back all of a counter's fallback reserve, at the latest.
+    /// The version since which the owner has kept back all of the fallback reserve for these attributes, at the latest.
     #[must_use]
-    pub fn reserve_version(&self, rule: &Rule, key: Key) -> RulesVersion {
+    pub fn reserve_version(&self, rule: &Rule, attributes: &[Attribute<'_>]) -> RulesVersion {
         let known = || {
             let times = self.domains.get(&rule.domain)?.options.change_times.as_ref()?;
-            let of_override = times.by_counter.get(&key).map(|(_, version)| version);
-            Some(times.reserve_versions.get(&rule.name)?).max(of_override).copied()
+            let of_rule = *times.reserve_versions.get(&rule.name)?;
+            let values = rule.counted_values(attributes);
+            let values: Vec<_> = values.iter().map(Option::as_deref).collect();
+            let key = rule.keys.key(values.iter().copied());
+            let of_override = times.by_counter.get(&key).map(|&(_, version)| version);
+            let changes = times.network_changes.get(&rule.name);
+            let of_network = changes
+                .and_then(|changes| changes.last_of(rule.options.overrides.as_ref(), &rule.keys, &values));
+            Some(of_rule).max(of_override).max(of_network)
         };
         known().unwrap_or(self.version)
     }
@@ -62,6 +74,7 @@ impl RuleBook {
         for times in self.domains.values().filter_map(|domain| domain.options.change_times.as_ref()) {
             versions.extend(times.reserve_versions.values());
             versions.extend(times.by_counter.values().map(|(_, version)| version));
+            versions.extend(times.network_changes.values().flat_map(NetworkChanges::versions));
         }
         versions
     }
@@ -108,6 +121,14 @@ impl ChangeTimes {
                 known.and_then(|known| known.reserve_versions.get(&rule.name)).unwrap_or(&old_version);
             (Arc::clone(&rule.name), if has_grown { version } else { *before })
         };
+        let network_changes = |rule: &Arc<Rule>| {
+            let earlier = known.and_then(|known| known.network_changes.get(&rule.name));
+            let earlier = earlier.filter(|earlier| earlier.versions().count() <= CHANGED_OVERRIDES_MAX);
+            let mut changes = earlier.cloned().unwrap_or_default();
+            let before = old_rules.get(&rule.name).and_then(|old| old.options.overrides.as_ref());
+            changes.record(before, rule.options.overrides.as_ref(), version);
+            (Arc::clone(&rule.name), changes)
+        };
         let (first, by_counter) = if by_counter.len() <= CHANGED_OVERRIDES_MAX {
             (first, by_counter)
         } else {
@@ -118,6 +139,12 @@ impl ChangeTimes {
             by_rule: new.rules.iter().map(of_rule).collect(),
             by_counter,
             reserve_versions: new.rules.iter().map(reserve_version).collect(),
+            network_changes: new
+                .rules
+                .iter()
+                .filter(|rule| rule.local_share_ppm > 0)
+                .map(network_changes)
+                .collect(),
         }
     }
 }
@@ -146,7 +173,6 @@ fn has_same_limits(old: &Rule, new: &Rule) -> bool {
 mod tests {
     use super::*;
     use crate::KeySecret;
-    use crate::check::Attribute;
     use crate::rules::parse;
 
     /// The rules after sets with these limits and overridden values, at the times and versions 1, 2 and so on.
@@ -175,8 +201,8 @@ mod tests {
 
     fn reserve_version(sets: &[(&str, &str)], address: &str) -> u64 {
         let book = book_after(sets);
-        let matched = book.matching("api", &[Attribute { name: "ip", value: address.as_bytes() }]).unwrap();
-        let version = book.reserve_version(&matched[0].rule, matched[0].key.unwrap());
+        let attributes = [Attribute { name: "ip", value: address.as_bytes() }];
+        let version = book.reserve_version(&book.domains["api"].rules[0], &attributes);
         assert!(book.reserve_versions().contains(&version));
         version.0
     }
@@ -187,7 +213,8 @@ mod tests {
         let sets = [(low, "a"), (low, "b"), (high, "b")];
         assert_eq!(["a", "b", "c"].map(|value| reserve_version(&sets, value)), [2, 2, 1]);
         assert_eq!(reserve_version(&[(high, "a"), (low, "a")], "c"), 2);
-        assert_eq!(reserve_version(&[(low, "a"), (low, "10.0.0.0/8")], "c"), 1);
+        let sets = [(low, "a"), (low, "10.0.0.0/8"), (low, "10.0.0.0/8, b")];
+        assert_eq!(["10.0.0.1", "11.0.0.1", "c"].map(|value| reserve_version(&sets, value)), [2, 1, 1]);
     }
 
     #[test]

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use leasehold_model::Key;
 use leasehold_model::hash::PrehashedMap;
+use leasehold_model::{Key, RulesVersion};
 
 use super::Origin;
 use crate::rules::pattern::{supernet, value_as_network};
@@ -44,6 +44,10 @@ pub(in crate::rules) struct OverrideTable {
     networks: Option<Arc<ByNetwork>>,
 }
 
+/// For each network of one rule, the last rule set that added, changed or removed its override. Grouped as [`ByNetwork`].
+#[derive(Clone, Debug, Default)]
+pub(in crate::rules) struct NetworkChanges(BTreeMap<Vec<usize>, BTreeMap<NetworkKey, RulesVersion>>);
+
 /// The hash of the values that are not addresses, and the first address.
 type NetworkKey = (Key, IpNet);
 
@@ -68,6 +72,7 @@ pub(super) struct Found<'a> {
     pub(super) override_limit: &'a OverrideLimit,
     /// It was set through the API for an address inside the client's network, after any for that network itself.
     replaces_exact: bool,
+    prefix_len: u8,
 }
 
 impl ExactOverrides {
@@ -181,6 +186,66 @@ impl OverrideTable {
             .map(|found| found.override_limit)
             .or(exact)
     }
+
+    fn networks_at(&self, positions: &[usize]) -> Option<&Networks> {
+        self.networks.as_ref()?.0.get(positions)
+    }
+}
+
+impl NetworkChanges {
+    /// Records the networks whose limits differ between two tables of the rule.
+    #[expect(clippy::disallowed_methods, reason = "the networks go into an ordered map")]
+    pub(in crate::rules) fn record(
+        &mut self,
+        old: Option<&OverrideTable>,
+        new: Option<&OverrideTable>,
+        version: RulesVersion,
+    ) {
+        let is_same = |one: &Entry, other: &Entry| {
+            one.other_addresses == other.other_addresses
+                && one.override_limit.limit.has_same_parameters(&other.override_limit.limit)
+        };
+        for (one, other) in [(old, new), (new, old)] {
+            let Some(groups) = one.and_then(|table| table.networks.as_deref()) else { continue };
+            for (positions, networks) in &groups.0 {
+                let in_other = other.and_then(|table| table.networks_at(positions));
+                let changed = networks.entries.iter().filter(|&(key, entries)| {
+                    let others = in_other.and_then(|networks| networks.entries.get(key));
+                    !others.is_some_and(|others| {
+                        entries.len() == others.len()
+                            && entries.iter().zip(others).all(|(a, b)| is_same(a, b))
+                    })
+                });
+                self.0.entry(positions.clone()).or_default().extend(changed.map(|(key, _)| (*key, version)));
+            }
+        }
+    }
+
+    pub(in crate::rules) fn versions(&self) -> impl Iterator<Item = RulesVersion> {
+        self.0.values().flat_map(BTreeMap::values).copied()
+    }
+
+    /// The last change that may have given the counter of `values` another limit. `table` is the rule's present one.
+    pub(in crate::rules) fn last_of(
+        &self,
+        table: Option<&OverrideTable>,
+        keys: &RuleKeys,
+        values: &[Option<&[u8]>],
+    ) -> Option<RulesVersion> {
+        let last_in_group = |(positions, versions): (&Vec<usize>, &BTreeMap<NetworkKey, RulesVersion>)| {
+            let client = value_as_network((*values.get(positions[0])?)?)?.trunc();
+            let others = other_values(keys, values, positions);
+            // The override that applies has hidden those of wider networks since its own last change.
+            let found = table.and_then(|table| table.networks_at(positions)?.find(keys, values, positions));
+            let around = (found.map_or(0, |found| found.prefix_len)..=client.prefix_len())
+                .filter_map(|length| versions.get(&(others, supernet(client, length)?)));
+            let inside = versions
+                .range((others, client)..)
+                .take_while(|((key, listed), _)| *key == others && client.contains(listed));
+            around.chain(inside.map(|(_, version)| version)).max().copied()
+        };
+        self.0.iter().filter_map(last_in_group).max()
+    }
 }
 
 impl Networks {
@@ -201,7 +266,7 @@ impl Networks {
         let newest = inside_from_api.filter_map(first_of).min_by_key(|(_, entry)| Reverse(entry.origin));
         let (listed, entry) = newest.or_else(|| inside.chain(around).find_map(first_of))?;
         let replaces_exact = entry.origin != Origin::File && listed.prefix_len() > client.prefix_len();
-        Some(Found { override_limit: &entry.override_limit, replaces_exact })
+        Some(Found { override_limit: &entry.override_limit, replaces_exact, prefix_len: listed.prefix_len() })
     }
 }
 
