@@ -13,7 +13,7 @@ use leasehold_decide::{
     RuleHistory, RuleUsage, Settlement, TopKeys,
 };
 use leasehold_identity::{Credentials, Name};
-use leasehold_limit::check::{Answer, Request};
+use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos, RequestId};
 use leasehold_service::decisions::Reported;
@@ -51,7 +51,7 @@ pub(crate) struct SharedState {
     pub(crate) own_rules: Option<OwnRules>,
     /// The certificate lists the allowed domains. `None`: all are allowed.
     credentials: Option<Credentials>,
-    /// The identity under which the active rules arrived. A new certificate's domains wait for their rules.
+    /// The identity under which the active or cached rules arrived. A new certificate's domains wait for their rules.
     rules_identity: ArcSwapOption<Name>,
     engine: Engine<LeaseAuthority<NodeStream>, EngineHost>,
 }
@@ -86,6 +86,8 @@ impl SharedState {
         let readiness_gate = Arc::new(ReadinessGate::closed("starting"));
         let keep_attribute_values = false;
         let top_keys = Arc::new(TopKeys::new(keep_attribute_values));
+        let cached = startup.as_ref().and_then(|startup| startup.cached.as_ref());
+        let rules_identity = cached.filter(|_| own_rules.is_none()).and_then(KnownRules::identity).cloned();
         let host = EngineHost {
             rules: RuleHistory::default(),
             metrics: Arc::clone(&metrics),
@@ -116,23 +118,28 @@ impl SharedState {
             traffic,
             own_rules,
             credentials,
-            rules_identity: ArcSwapOption::empty(),
+            rules_identity: ArcSwapOption::new(rules_identity),
             engine,
         }
     }
 
-    /// Rejects a domain that the certificate does not allow. Nodes send no rules for it, so its requests would otherwise all
-    /// pass.
+    /// Rejects a domain that the certificate does not allow, or did not when the rules arrived. Nodes send no rules for it,
+    /// so its requests would otherwise all pass.
     fn authorize_domain(&self, domain: &str) -> Result<(), CheckError> {
-        let Some(name) = self.credentials.as_ref().and_then(Credentials::name) else { return Ok(()) };
-        let of_rules = self.rules_identity.load();
-        let Some(name) = of_rules.iter().chain([&name]).rfind(|name| !name.domains.has(domain)) else {
-            return Ok(());
-        };
-        Err(CheckError::Forbidden(format!(
-            "domain: this sidecar, {}, may use {}, not {domain:?}; use another, or issue it a certificate for that domain",
-            name.name, name.domains
-        )))
+        if let Some(name) = self.credentials.as_ref().and_then(Credentials::name)
+            && !name.domains.has(domain)
+        {
+            return Err(CheckError::Forbidden(format!(
+                "domain: this sidecar, {}, may use {}, not {domain:?}; use another, or issue it a certificate for that domain",
+                name.name, name.domains
+            )));
+        }
+        if self.rules_identity.load().as_deref().is_some_and(|name| !name.domains.has(domain)) {
+            self.metrics.rejected();
+            let reason = format!("waiting for a node to hand out the rules of {domain:?}");
+            return Err(CheckError::Overloaded { reason, retry_after: RETRY_UNDECIDED });
+        }
+        Ok(())
     }
 
     /// The active rules, if there are any yet.

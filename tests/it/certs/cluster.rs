@@ -1,6 +1,6 @@
 //! A cluster and a sidecar over mTLS, and certificate renewal.
 
-use leasehold_tests::TestEdge;
+use leasehold_tests::{TestEdge, own_port};
 use serde_json::json;
 
 use super::*;
@@ -45,11 +45,35 @@ async fn a_domain_that_a_sidecars_new_certificate_allows_is_limited_from_its_fir
         (Deadline::after(READY_WITHIN), json!({ "domain": "shop", "attributes": { "user": "bob" } }));
     loop {
         let reply = edge.http().post("/v1/check", &request).await;
-        if reply.status != 403 {
+        if ![403, 503].contains(&reply.status.as_u16()) {
             break assert_eq!(reply.json()["matched"][0]["rule"], "per-user", "{}", reply.text());
         }
         assert!(!deadline.passed(), "{}", reply.text());
         tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_cache_decides_only_the_domains_that_its_certificate_allowed() {
+    let (node, folder) = (TlsNode::start("").await, tempfile::tempdir().expect("a folder"));
+    let cache = folder.path().join("rules.cache");
+    let config = |uri: &str| format!("{}rules: {{ cache: {cache:?} }}", node.certs.section(uri));
+    let first = TestEdge::launch_over_tls(&[node.cluster.clients(0)], &config(OTHER_EDGE));
+    Deadline::after(READY_WITHIN).poll(|| std::fs::read(&cache).ok()).expect("a cache");
+    drop(first);
+
+    // `web` has no rules, and the cache lacks those of `shop`.
+    for (domains, statuses) in
+        [("web", [200, 403]), ("web&domain=shop", [200, 503]), ("*", [200, 503]), ("shop", [403, 503])]
+    {
+        let uri = format!("leasehold://test/edge/other?domain={domains}");
+        let mut edge = TestEdge::launch_over_tls(&[own_port()], &config(&uri));
+        edge.wait_until_ready();
+        for (domain, status) in ["web", "shop"].into_iter().zip(statuses) {
+            let request = json!({ "domain": domain, "attributes": { "user": "bob" } });
+            let reply = edge.http().post("/v1/check", &request).await;
+            assert_eq!(reply.status.as_u16(), status, "{domain} under {uri}: {}", reply.text());
+        }
     }
 }
 

@@ -85,6 +85,25 @@ fn rules_of_a_node_in_another_region_replace_those_that_are_known() {
 }
 
 #[test]
+fn a_cache_keeps_the_identity_where_earlier_versions_skip_it() {
+    use leasehold_wire::Message as _;
+    use leasehold_wire::proto::leasehold::v1;
+
+    let set = rule_set(4, &[ONE]);
+    let name: Name = "leasehold://test/edge/e?domain=one&domain=two".parse().unwrap();
+    let mapped = Name { name: "spiffe://mesh/ns/shop".to_owned(), ..name.clone() };
+    let domains = |identity: Option<Arc<Name>>| identity.map(|name| name.domains.clone());
+    for identity in [None, Some(Arc::new(name)), Some(Arc::new(mapped))] {
+        let bytes = KnownRules::read(&set, "eu").unwrap().sent_to(identity.clone()).to_bytes().unwrap();
+        assert_eq!(domains(KnownRules::from_bytes(&bytes).unwrap().identity), domains(identity));
+
+        let mut payload = &bytes["leasehold rule cache 1\n".len() + 8..];
+        assert_eq!(String::decode_length_delimited(&mut payload).unwrap(), "eu");
+        assert_eq!(v1::RuleSet::decode(payload).unwrap(), v1::RuleSet::from(set.clone()));
+    }
+}
+
+#[test]
 fn a_set_that_fails_to_parse_is_rejected() {
     let errors = KnownRules::read(
         &rule_set(4, &[ONE, "{domain: three, limits: [{name: a, unknown_field: 5}]}"]),
