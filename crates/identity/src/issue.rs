@@ -13,7 +13,7 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::verify::uri_of;
+use crate::verify::{has_public_key, uri_of};
 use crate::{Name, is_name};
 
 /// Certificates are backdated to tolerate clock skew.
@@ -107,9 +107,7 @@ pub fn issue(
     if addresses.len() > ADDRESSES_MAX {
         return Err(IssueError::TooMany(addresses.len()));
     }
-    let issuer = KeyPair::from_pem(&ca.key)
-        .and_then(|key| Issuer::from_ca_cert_pem(&ca.certificate, key))
-        .map_err(|error| IssueError::Ca(error.to_string()))?;
+    let issuer = issuer(ca)?;
     let mut params = params(&name.display_name(), validity);
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -125,6 +123,17 @@ pub fn issue(
     let key = KeyPair::generate()?;
     let certificate = params.signed_by(&key, &issuer)?;
     Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
+}
+
+/// Pairs the CA's key with its certificate. While a CA is being replaced, that is one of several.
+fn issuer(ca: &Issued) -> Result<Issuer<'static, KeyPair>, IssueError> {
+    let unusable = |error: rcgen::Error| IssueError::Ca(error.to_string());
+    let key = KeyPair::from_pem(&ca.key).map_err(unusable)?;
+    let certificate = CertificateDer::pem_slice_iter(ca.certificate.as_bytes())
+        .map_while(Result::ok)
+        .find(|certificate| has_public_key(certificate, key.public_key_raw()))
+        .ok_or_else(|| IssueError::Ca("the key belongs to none of the certificates".to_owned()))?;
+    Issuer::from_ca_cert_der(&certificate, key).map_err(unusable)
 }
 
 fn params(common_name: &str, validity: Validity) -> CertificateParams {

@@ -4,6 +4,8 @@ use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::pem::parse_x509_pem;
 
 use super::issue::{Issued, Validity, ca, issue};
 use super::*;
@@ -274,4 +276,33 @@ async fn the_peer_listener_rejects_other_protocols() {
     assert!(
         handshake((&credentials_for(&ca, NODE), Callee::Peer), (&node, ListenerKind::Clients)).await.is_err()
     );
+}
+
+/// The key identifiers of a certificate's subject and issuer. OpenSSL and BoringSSL find the CA by them; rustls does not.
+fn key_ids(certificate: &str) -> (Option<Vec<u8>>, Option<Vec<u8>>) {
+    let (_, block) = parse_x509_pem(certificate.as_bytes()).unwrap();
+    let parsed = block.parse_x509().unwrap();
+    let (mut subject, mut issuer) = (None, None);
+    for extension in parsed.extensions() {
+        if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
+            subject = Some(id.0.to_vec());
+        } else if let ParsedExtension::AuthorityKeyIdentifier(authority) = extension.parsed_extension() {
+            issuer = authority.key_identifier.as_ref().map(|id| id.0.to_vec());
+        }
+    }
+    (subject, issuer)
+}
+
+#[test]
+fn a_certificate_names_the_ca_whose_key_signed_it() {
+    let (old, new) = (make_ca(), make_ca());
+    let issue_with = |certificate: String, key: &str| {
+        issue(&Issued { certificate, key: key.to_owned() }, &NODE.parse().unwrap(), &[], days(now(), 1))
+    };
+    for signer in [&old, &new] {
+        let own = issue_with(format!("{}{}", old.certificate, new.certificate), &signer.key).unwrap();
+        assert_eq!(key_ids(&own.certificate).1.unwrap(), key_ids(&signer.certificate).0.unwrap());
+    }
+    let refused = issue_with(old.certificate.clone(), &new.key).unwrap_err();
+    assert!(refused.to_string().contains("belongs to none"), "{refused}");
 }

@@ -68,6 +68,12 @@ pub(crate) fn uri_of(certificate: &CertificateDer<'_>, scheme: &str) -> Option<S
     uris.find_map(|uri| uri.strip_prefix(scheme).map(str::to_owned))
 }
 
+/// Whether the certificate is for this raw public key.
+pub(crate) fn has_public_key(certificate: &CertificateDer<'_>, key: &[u8]) -> bool {
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
+    *parsed.public_key().subject_public_key.data == *key
+}
+
 fn uri<'a>(name: &GeneralName<'a>) -> Option<&'a str> {
     if let GeneralName::URI(uri) = name { Some(uri) } else { None }
 }
