@@ -195,7 +195,7 @@ fn file_name(path: &Path) -> std::borrow::Cow<'_, str> {
     path.file_name().unwrap_or_default().to_string_lossy()
 }
 
-/// Writes a world-readable certificate and an owner-only key.
+/// Writes a world-readable certificate and an owner-only key. Files that exist keep their permissions.
 fn write(dir: &Path, files: [(&PathBuf, &String); 2], force: bool) -> Result<(), Failure> {
     let [(certificate, text), (key, secret)] = files;
     let files = [(certificate, text.as_str(), Mode::Public), (key, secret.as_str(), Mode::Secret)];

@@ -1,15 +1,15 @@
-//! Writes files atomically, with their permissions set at creation.
+//! Writes files atomically, with their permissions set before their content.
 
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 
 use crate::failure::Failure;
 
-/// Who may read a file.
+/// Who may read a new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
     /// Everybody.
@@ -47,14 +47,26 @@ pub(super) fn replace(path: &Path, text: &str, mode: Mode) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{}", std::process::id()));
     let temporary = PathBuf::from(temporary);
-    let written = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode.bits())
-        .open(&temporary)
-        .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+    let written =
+        OpenOptions::new().write(true).create_new(true).mode(mode.bits()).open(&temporary).and_then(
+            |mut file| {
+                inherit_access(&file, path)?;
+                file.write_all(text.as_bytes())?;
+                file.sync_all()
+            },
+        );
     written.and_then(|()| fs::rename(&temporary, path)).inspect_err(|_| {
         // The temporary file may not exist.
         let _ = fs::remove_file(&temporary);
     })
+}
+
+/// Gives `file` the owner, group and mode of the one that it replaces, which a server may be reading as another user.
+fn inherit_access(file: &File, replaced: &Path) -> io::Result<()> {
+    let Ok(old) = fs::metadata(replaced) else { return Ok(()) };
+    // Only root may give a file away. With another owner or group, the old mode would admit other readers.
+    if fchown(file, Some(old.uid()), Some(old.gid())).is_err() {
+        return Ok(());
+    }
+    file.set_permissions(old.permissions())
 }

@@ -1,7 +1,7 @@
 //! The contents and permissions of the files that `certs` writes.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 
 use clap::Parser as _;
 use leasehold_identity::{ApiKeys, Credentials, Pem};
@@ -87,4 +87,25 @@ fn keys_are_added_to_their_file_and_their_secrets_are_not() {
     assert!(ApiKeys::new(&records).is_ok() && !text(dir, "keys.yaml").contains(api_key_prefix));
     assert_eq!(fs::metadata(dir.join("keys.yaml")).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(key::with_key_added("k", "keys: []\n", &text(dir, "keys.yaml")[6..]).is_err());
+}
+
+#[test]
+fn a_replaced_file_keeps_its_owner_group_and_mode() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    certs(dir, "init --cluster prod --dir DIR").unwrap();
+    for (words, file) in [
+        ("key shop --domain api --file DIR/keys", "keys"),
+        ("issue node n1 --dir DIR --force", "node-n1.key"),
+    ] {
+        certs(dir, words).unwrap();
+        let path = dir.join(file);
+        // Only root may give a file away. For other users, the test covers the mode.
+        let _ = chown(&path, Some(1), Some(2));
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+        let access = || fs::metadata(&path).map(|found| (found.uid(), found.gid(), found.mode())).unwrap();
+        let before = access();
+        certs(dir, words).unwrap();
+        assert_eq!(access(), before, "{words}");
+    }
 }
