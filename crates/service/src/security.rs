@@ -181,13 +181,14 @@ pub fn key_records(file: &str, text: &str) -> Result<Vec<KeyRecord>, String> {
             error.message
         }
     })?;
-    Ok(parsed.keys.into_iter().map(KeyRecord::from).collect())
+    Ok(parsed.keys.into_iter().flatten().map(KeyRecord::from).collect())
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct KeyFile {
-    keys: Vec<KeyEntry>,
+    /// `None` for a bare `keys:`, which is what deleting the last entry leaves.
+    keys: Option<Vec<KeyEntry>>,
 }
 
 #[derive(Deserialize)]

@@ -148,6 +148,13 @@ fn keys_are_read_from_a_file_and_mistakes_are_named_without_hashes() {
     assert!(error.message.contains("domain") && !error.message.contains(&one.record.sha256), "{error}");
 }
 
+#[test]
+fn a_key_file_may_list_no_keys() {
+    for text in ["keys: []\n", "keys:\n", "keys:\n#  - id: revoked\n"] {
+        assert_eq!(key_records("keys.yaml", text), Ok(Vec::new()), "{text}");
+    }
+}
+
 #[tokio::test]
 async fn a_key_removed_from_the_file_is_rejected() {
     let folder = Folder::new();
@@ -162,6 +169,9 @@ async fn a_key_removed_from_the_file_is_rejected() {
     let watching = tokio::spawn(Watch::new(security, meters, Arc::new(now)).run(stop.clone()));
     until("the key is gone", || keys.load().find(one.key.as_bytes()).is_none()).await;
     assert!(keys.load().find(two.key.as_bytes()).is_some());
+    // Deleting the last entry leaves a field without a value.
+    folder.write("keys.yaml", "keys:\n");
+    until("the last key is gone", || keys.load().is_empty()).await;
     stop.cancel();
     watching.await.unwrap();
 }
