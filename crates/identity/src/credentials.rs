@@ -158,7 +158,7 @@ impl Credentials {
         self.loaded.load().own.as_ref().map(|own| own.not_after)
     }
 
-    /// When the first of the CAs expires, in seconds since the Unix epoch.
+    /// When the first of the CAs expires, including the intermediates of this certificate, in seconds since the Unix epoch.
     #[must_use]
     pub fn ca_not_after(&self) -> u64 {
         self.loaded.load().ca_not_after
@@ -197,12 +197,14 @@ type Chain = Vec<CertificateDer<'static>>;
 
 fn load(pem: &Pem, role_map: &Arc<RoleMap>) -> Result<Loaded, PemError> {
     let provider = Arc::new(ring::default_provider());
-    let (roots, ca_not_after) = roots(&pem.ca)?;
+    let (roots, roots_not_after) = roots(&pem.ca)?;
     let own = if pem.certificate.is_empty() && pem.key.is_empty() {
         None
     } else {
         Some((chain(&pem.certificate)?, key(&pem.key)?))
     };
+    let intermediates = own.iter().flat_map(|(chain, _)| chain.iter().skip(1)).filter_map(parse_certificate);
+    let ca_not_after = intermediates.map(|info| info.not_after).fold(roots_not_after, u64::min);
     let own_certificate = own.as_ref().map(|(chain, _)| own_certificate(chain, role_map)).transpose()?;
     let acceptors = own.as_ref().map(|(chain, key)| {
         let listener = |listener| acceptor(listener, &roots, &provider, chain, key);

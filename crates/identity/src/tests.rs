@@ -253,6 +253,19 @@ fn a_certificate_says_when_it_ends() {
 }
 
 #[test]
+fn an_intermediate_counts_for_the_expiry_of_the_cas() {
+    let root = make_ca();
+    for (intermediate_days, expected_days) in [(3, 3), (20, 10)] {
+        // Loading does not verify the chain, so the root need not have signed it.
+        let intermediate = ca("intermediate", days(now(), intermediate_days)).unwrap();
+        let mut files = Pem { ca: root.certificate.clone(), ..issued(&intermediate, NODE) };
+        files.certificate.push_str(&intermediate.certificate);
+        let expiry = Credentials::new(&files).unwrap().ca_not_after();
+        assert!(expiry.abs_diff(now() + expected_days * 86_400) < 60, "{intermediate_days}: {expiry}");
+    }
+}
+
+#[test]
 fn names_and_addresses_are_checked() {
     let ca = make_ca();
     let name: Name = NODE.parse().unwrap();

@@ -29,7 +29,7 @@ pub struct CertificateMeters {
 pub enum Certificate {
     /// The process's own certificate.
     own,
-    /// The CA certificate. Of several, the one that expires first.
+    /// The CA certificate. Of several, including intermediates, the one that expires first.
     ca,
 }
 
