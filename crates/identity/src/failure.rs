@@ -90,7 +90,7 @@ impl FailureCause {
             Self::NoCertificate => "give the client a certificate: leasehold certs issue",
             Self::UnknownCa => "issue the client's certificate from a CA in tls.ca",
             Self::Expired => "renew the client's certificate, and check both clocks",
-            Self::BadCertificate => "check the signature, role and cluster of the client's certificate",
+            Self::BadCertificate => "check the key usage, role and cluster of the client's certificate",
             Self::RejectedByClient => "check that the client trusts this server's CA and name",
             Self::Incomplete => "check the network and the client's connect timeout",
             Self::Other => "check the client's port, ALPN protocols and cipher suites",
@@ -98,7 +98,9 @@ impl FailureCause {
     }
 
     fn of(error: &HandshakeError) -> Self {
-        use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext, UnknownIssuer};
+        use CertificateError::{
+            BadSignature, Expired, ExpiredContext, NotValidYet, NotValidYetContext, UnknownIssuer,
+        };
         let error = match error {
             HandshakeError::Io(error) => error,
             // The listener does not accept the peer's identity.
@@ -115,7 +117,8 @@ impl FailureCause {
             )) => Self::ProtocolVersion,
             Some(Error::InvalidMessage(_)) => Self::NotTls,
             Some(Error::NoCertificatesPresented) => Self::NoCertificate,
-            Some(Error::InvalidCertificate(UnknownIssuer)) => Self::UnknownCa,
+            // A cluster's old and new CA have the same name, so only the signature tells them apart.
+            Some(Error::InvalidCertificate(UnknownIssuer | BadSignature)) => Self::UnknownCa,
             Some(Error::InvalidCertificate(
                 Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
             )) => Self::Expired,

@@ -234,9 +234,9 @@ fn readable(error: io::Error) -> io::Error {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(mismatch)))) => {
             io::Error::other(format!("the server was rejected: {mismatch}"))
         }
-        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            io::Error::other("the server was rejected: its certificate is of another CA")
-        }
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        )) => io::Error::other("the server was rejected: its certificate is of another CA"),
         _ => error,
     }
 }

@@ -174,6 +174,19 @@ async fn each_failed_handshake_is_reported_once_with_its_cause() {
 }
 
 #[tokio::test]
+async fn an_untrusted_ca_with_the_name_of_a_trusted_one_is_reported_as_another_ca() {
+    let (old, new) = (make_ca(), make_ca());
+    let node = credentials_for(&old, NODE);
+    let (report, reports) = std::sync::mpsc::channel();
+    node.on_failed_handshake(move |failure| report.send(failure.cause).unwrap());
+    let renewed = Credentials::new(&Pem { ca: old.certificate.clone(), ..issued(&new, NODE) }).unwrap();
+    assert!(handshake((&renewed, Callee::Peer), (&node, ListenerKind::Peers)).await.is_err());
+    assert_eq!(reports.try_iter().collect::<Vec<_>>(), [FailureCause::UnknownCa]);
+    let refused = handshake((&node, Callee::Peer), (&renewed, ListenerKind::Peers)).await.unwrap_err();
+    assert!(refused.contains("its certificate is of another CA"), "{refused}");
+}
+
+#[tokio::test]
 async fn an_expired_certificate_is_rejected() {
     let ca = make_ca();
     let node = credentials_for(&ca, NODE);
