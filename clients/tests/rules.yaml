@@ -10,6 +10,8 @@ limits:
   - { name: items, when: { path: /items, method: GET }, per: [user], limit: 1/hour }
   - { name: profile, when: { path: '/users/{id}' }, per: [user, id], limit: 1/hour }
   - { name: keys, when: { route: '/myOrgs/{org}/apiKeys' }, per: [user], limit: 1/hour }
+  - { name: org, when: { path: '/orgs/{org}/keys' }, per: [user, org], limit: 1/hour }
+  - { name: files, when: { path: '/drives/{drive}/files/*' }, per: [user, drive], limit: 1/hour }
 ---
 domain: addresses
 limits:

@@ -9,8 +9,9 @@ export interface PluginOptions extends MiddlewareOptions<FastifyRequest> {
   hook?: "onRequest" | "preHandler";
 }
 
-/** Fastify's own type of `routerOptions` lacks this option. */
+/** Fastify's own type of `routerOptions` lacks some of these. */
 interface RouterConfig {
+  ignoreDuplicateSlashes?: boolean;
   useSemicolonDelimiter?: boolean;
 }
 
@@ -39,14 +40,22 @@ Object.assign(rateLimit, { [Symbol.for("skip-override")]: true });
 function pathAndRoute(request: FastifyRequest): { path: string; route?: string } {
   const declared = request.routeOptions.url;
   const route = declared && withBraces(declared);
-  const sent = declared && !/[:*]/.test(declared) ? declared : routedPath(request);
+  const sent = declared && !/[:*]/.test(declared) ? declared : fillEmptyParameters(routedPath(request), declared);
   return { path: respell(sent, route).path, route };
 }
 
 function routedPath({ url, server }: FastifyRequest): string {
   // Older routers take an asterisk for the first slash.
-  const path = url.replace(/^https?:\/\/[^/]*|^\*|[?#].*/gi, "");
+  let path = url.replace(/^\*/, "/").replace(/^https?:\/\/[^/]*|[?#].*/gi, "");
   const config: RouterConfig & { routerOptions?: object } = server.initialConfig;
   const router: RouterConfig = config.routerOptions ?? {};
+  if (config.ignoreDuplicateSlashes || router.ignoreDuplicateSlashes) path = path.replace(/\/+/g, "/");
   return config.useSemicolonDelimiter || router.useSemicolonDelimiter ? path.replace(/;.*/, "") : path;
+}
+
+/** Fastify routes `/orgs//keys` to `/orgs/:org/keys`, but `{org}` in a rule matches no empty segment. */
+function fillEmptyParameters(path: string, declared = ""): string {
+  const required = withBraces(declared.replace(/\/:[^/]*\?\/?$/, "")).split("/");
+  const fill = (segment: string, index: number) => segment || (required[index]?.startsWith("{") ? "-" : "");
+  return path.split("/").map(fill).join("/");
 }

@@ -38,3 +38,28 @@ test("an asterisk in place of the first slash is limited", async () => {
   });
   assert.deepEqual(await statuses(app, ["/users/7", "/users/7"]), [200, 429]);
 });
+
+test("an empty parameter is limited", async () => {
+  for (const [route, url] of [
+    ["/orgs/:org/keys", "/orgs//keys"],
+    ["/orgs/:org(^[^/]*$)/keys", "/orgs//keys"],
+    ["/drives/:drive/files/*", "/drives//files/a/b"],
+  ] as const) {
+    const app = fastify().get(route, async () => "handled");
+    assert.deepEqual(await statuses(app, [url, url]), [200, 429], route);
+  }
+  assert.deepEqual(await statuses(fastify(), ["/users/", "/users/?a"]), [200, 429]);
+});
+
+test("a slash that the router ignores is no empty parameter", async () => {
+  const duplicates = { ignoreDuplicateSlashes: true };
+  for (const options of [duplicates, { routerOptions: duplicates }]) {
+    const urls = ["/users/7", "/users//7", "/users/", "//users//"];
+    assert.deepEqual(await statuses(fastify(options), urls), [200, 429, 200, 429]);
+  }
+});
+
+test("an optional parameter that is empty is absent", async () => {
+  const app = fastify().get("/items/:id?", async () => "handled");
+  assert.deepEqual(await statuses(app, ["/items", "/items/"]), [200, 429]);
+});
