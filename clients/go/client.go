@@ -270,6 +270,10 @@ func (c *Client) sendWithin(ctx context.Context, operation string, request call,
 	if err != nil {
 		return nil, err
 	}
+	// A context that has already ended says nothing about an address.
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
 	var failures []string
 	for index, e := range c.preferred() {
 		started, timeout := time.Now(), remaining

@@ -94,6 +94,16 @@ def test_an_overloaded_address_is_tried_last(client: Subject, relay: Relay, node
     assert 1 <= len(relay.calls) < 3
 
 
+@pytest.mark.parametrize("client", ["go"], indirect=True)
+def test_an_expired_context_is_no_failure_of_an_address(client: Subject, relay: Relay, node: str) -> None:
+    for count, operation in enumerate(["check", "report", "reset", "reserve", "usage"], 1):
+        client.connect(addresses=[relay.address, node])
+        with pytest.raises(DriverError, match="deadline exceeded"):
+            client.call(operation, expired=True)
+        client.call("peek")
+        assert len(relay.calls) == count, operation
+
+
 def test_a_lost_reply_is_applied_once(client: Subject, relay: Relay, node: str) -> None:
     relay.fault = "lose reply"
     calls: dict[str, Any] = {"check": {"request_id": client.user}, "report": {"cost": 2}, "refund": {}}

@@ -33,7 +33,7 @@ type command struct {
 	Limit                    any
 	Burst                    int
 	Costs                    map[string]int
-	Crash                    bool
+	Crash, Expired           bool
 	Unprotected, Stacked     bool
 	TLS                      *struct{ CA, Cert, Key string }
 
@@ -95,6 +95,11 @@ func run(ctx context.Context, c command) any {
 	}
 	if c.Cost != nil {
 		options = append(options, leasehold.Cost(*c.Cost))
+	}
+	if c.Expired {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, 0)
+		defer cancel()
 	}
 	switch c.Do {
 	case "connect":
