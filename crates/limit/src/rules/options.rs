@@ -159,6 +159,14 @@ impl Domain {
         matches!(self.options.lookup, Lookup::Tree(_))
     }
 
+    /// The descriptors of an envoyproxy/ratelimit file that have neither a limit nor children, as `key_value.key`.
+    /// They are no rules, but exempt their requests from a sibling's limit.
+    #[must_use]
+    pub fn descriptors_without_limit(&self) -> Vec<String> {
+        let Lookup::Tree(tree) = &self.options.lookup else { return Vec::new() };
+        tree.without_limit()
+    }
+
     /// The options of the rule that represents a limit sent with the request.
     #[must_use]
     pub fn override_options(&self) -> RuleOptions {

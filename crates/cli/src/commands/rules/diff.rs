@@ -142,7 +142,7 @@ fn domain_text(domain: &DomainDiff) -> String {
     let changed = count(|change| matches!(change, Change::Changed(_)));
     let mut text = format!("domain {}, {}: ", domain.domain, domain.file);
     if domain.changes.is_empty() {
-        // Not every setting is a field of a rule. An entry of a ratelimit file that has no limit is not even a rule.
+        // Not every setting is a field of a rule: `share_threshold` in a ratelimit file, for one.
         text.push_str(if domain.has_other_settings {
             "the rules' limits and conditions are as before; other lines differ, and may change answers\n"
         } else {

@@ -52,6 +52,18 @@ impl Children {
         self.all.iter().map(|child| child.children.siblings_max()).fold(self.all.len(), usize::max)
     }
 
+    /// The dotted labels of each descriptor here or below that has neither a limit nor children.
+    fn without_limit(&self) -> Vec<String> {
+        let mut paths = Vec::new();
+        for Branch { label, rule, children, .. } in &self.all {
+            if rule.is_none() && children.all.is_empty() {
+                paths.push(label.clone());
+            }
+            paths.extend(children.without_limit().iter().map(|below| format!("{label}.{below}")));
+        }
+        paths
+    }
+
     /// Adds a child. Returns whether its label is new.
     pub(super) fn insert(&mut self, child: Branch) -> bool {
         let position = self.all.len();
@@ -76,6 +88,10 @@ impl Children {
 impl Tree {
     pub(in crate::rules) fn unsupported_at(&self, feature_level: u32) -> Option<&RuleError> {
         self.level_error.as_ref().filter(|_| feature_level < super::LARGE_DOMAINS_LEVEL)
+    }
+
+    pub(in crate::rules) fn without_limit(&self) -> Vec<String> {
+        self.root.children.without_limit()
     }
 
     /// The limit and counter of a descriptor. `rule` looks up a rule by its position.

@@ -1,6 +1,6 @@
 //! Two versions of one domain, compared: their texts line by line, their rules by name and field by field.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leasehold_limit::rules::{Dimension, Domain, Rule};
@@ -21,7 +21,7 @@ pub(super) struct DomainDiff {
     pub(super) unified: String,
     /// Whether the texts differ in more than comment lines and blank lines.
     pub(super) has_other_settings: bool,
-    /// By rule: those of the file in its order, then those that are gone.
+    /// By rule: those of the file in its order, then those that are gone, then descriptors without a limit.
     pub(super) changes: Vec<(String, Change)>,
     /// The number of identical rules.
     pub(super) unchanged: usize,
@@ -63,6 +63,7 @@ impl DomainDiff {
         let new_rules = by_name(Some(ours));
         let gone = old_rules.values().filter(|rule| !new_rules.contains_key(&*rule.name));
         changes.extend(gone.map(|rule| (rule.name.to_string(), Change::Removed(summary(rule)))));
+        changes.extend(changes_without_limit(ours, theirs));
         let has_other_settings = settings(old).ne(settings(&ours.source));
         let (domain, is_new) = (ours.name.to_string(), theirs.is_none());
         Self { domain, file, is_new, unified, has_other_settings, changes, unchanged }
@@ -131,6 +132,16 @@ fn changed(old: &BTreeMap<&str, &Arc<Rule>>, rule: &Rule) -> Option<(String, Cha
         .map(|((name, from), (_, to))| Field { name, from, to })
         .collect();
     (!fields.is_empty()).then(|| (rule.name.to_string(), Change::Changed(fields)))
+}
+
+/// The added and removed descriptors of a ratelimit file that have no limit, and so are no rules.
+fn changes_without_limit(ours: &Domain, theirs: Option<&Domain>) -> Vec<(String, Change)> {
+    let new: BTreeSet<String> = ours.descriptors_without_limit().into_iter().collect();
+    let old: BTreeSet<String> = theirs.into_iter().flat_map(Domain::descriptors_without_limit).collect();
+    let what = "no rate_limit, so it is not limited";
+    let added = new.difference(&old).map(|name| (name.clone(), Change::Added(what.to_owned())));
+    let removed = old.difference(&new).map(|name| (name.clone(), Change::Removed(what.to_owned())));
+    added.chain(removed).collect()
 }
 
 /// A rule's limit, key and algorithm.

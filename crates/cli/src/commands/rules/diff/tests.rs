@@ -111,11 +111,36 @@ fn a_change_that_affects_answers_is_never_called_a_comment() {
         (["'a*'", "{ exact: 'a*' }"].map(native), "1 changed"),
         (["['a*', b]", "{ one_of: ['a*', b] }"].map(native), "1 changed"),
         (["['GET, HEAD', c]", "[GET, HEAD, c]"].map(native), "1 changed"),
-        ([", { key: u, value: vip }", ""].map(ratelimit), "may change answers"),
+        (
+            [", { key: v, value: a*, share_threshold: true }", ", { key: v, value: a* }"].map(ratelimit),
+            "may change answers",
+        ),
     ] {
         let [old, new] = texts.each_ref().map(|text| rules::parse("f", text, &DUMMY_KEY_SECRET).unwrap());
         let text = domain_text(&DomainDiff::new("new.yaml".to_owned(), &new, Some(&old)));
         assert!(text.contains(expected), "{texts:?}: {text}");
+    }
+}
+
+#[test]
+fn a_descriptor_without_a_limit_is_listed_beside_other_changes() {
+    let domain = |count: u32, more: &str| {
+        let limit = format!("rate_limit: {{ unit: day, requests_per_unit: {count} }}");
+        let text = format!("{{ domain: api, descriptors: [{{ key: u, {limit} }}, {{ key: kept }}{more}] }}");
+        rules::parse("f", &text, &DUMMY_KEY_SECRET).unwrap()
+    };
+    for (more, name) in [
+        (", { key: u, value: vip }", "u_vip"),
+        (", { key: u, value: vip, rate_limit: { unlimited: true } }", "u_vip"),
+        (", { key: a, descriptors: [{ key: u, value: vip }] }", "a.u_vip"),
+    ] {
+        let (without, with) = (domain(1, ""), domain(2, more));
+        let added = DomainDiff::new("new.yaml".to_owned(), &with, Some(&without));
+        let removed = DomainDiff::new("new.yaml".to_owned(), &without, Some(&with));
+        assert_eq!(domain_json(&added)["added"], json!([name]));
+        assert_eq!(domain_json(&removed)["removed"], json!([name]));
+        let text = domain_text(&added);
+        assert!(text.contains("1 added, 0 removed, 1 changed, 0 as before"), "{text}");
     }
 }
 
