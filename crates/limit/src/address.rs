@@ -1,4 +1,4 @@
-//! Determines the client's address from the peer and the forwarding header of trusted proxies.
+//! Determines the client's address from the peer and the forwarding header of trusted proxies, and spells host names.
 //!
 //! Invariant: only the configured header is read, and only entries written by a trusted proxy count. The walk starts at the
 //! peer and goes through the entries from the right. The client is the first untrusted address, or the last valid hop if an
@@ -137,6 +137,19 @@ pub fn canonical_network(network: IpNet) -> IpNet {
         return IpNet::V4(Ipv4Net::new(v4, prefix).expect("at most 128 - 96 bits"));
     }
     network
+}
+
+/// One spelling of a host: lower case, without user, port and final dot. A malformed one counts too, because an absent
+/// attribute would skip the rules that name it.
+#[must_use]
+pub fn host_name(authority: &[u8]) -> Option<Vec<u8>> {
+    let host = authority.rsplit(|byte| *byte == b'@').next()?;
+    let host = if host.starts_with(b"[") {
+        host.split_inclusive(|byte| *byte == b']').next()?
+    } else {
+        host.split(|byte| *byte == b':').next()?
+    };
+    (!authority.is_empty()).then(|| host.strip_suffix(b".").unwrap_or(host).to_ascii_lowercase())
 }
 
 /// The `for` of one RFC 7239 element. `None` when it is missing, given twice or not an address.

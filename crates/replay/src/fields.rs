@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leasehold_limit::address::{network_of, network_text, parse_network};
+use leasehold_limit::address::{host_name, network_of, network_text, parse_network};
 use leasehold_limit::check::Attribute;
 use leasehold_model::Stamp;
 use leasehold_service::config::AddressConfig;
@@ -447,9 +447,7 @@ impl Fields {
                 .next()
                 .and_then(|url| url.split_once("://"))
                 .map(|(_, rest)| rest.find('/').map_or("/", |start| &rest[start..]).to_owned()),
-            "host" => text.parse::<http::uri::Authority>().ok().map(|authority| {
-                authority.host().strip_suffix('.').unwrap_or(authority.host()).to_ascii_lowercase()
-            }),
+            "host" => host_name(text.as_bytes()).and_then(|host| String::from_utf8(host).ok()),
             _ => None,
         };
         changed.unwrap_or_else(|| text.to_owned())

@@ -24,7 +24,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, HOST};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use leasehold_decide::headers;
-use leasehold_limit::address::{client_network, network_text};
+use leasehold_limit::address::{client_network, host_name, network_text};
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request as CheckRequest, RuleAnswer, Verdict};
 
 use super::answer::{self, DecisionBody};
@@ -244,18 +244,6 @@ fn path_of(target: &[u8]) -> Option<&[u8]> {
     }
     let after_scheme = &target[target.windows(3).position(|bytes| bytes == b"://")? + 3..];
     Some(after_scheme.iter().position(|byte| *byte == b'/').map_or(b"/", |start| &after_scheme[start..]))
-}
-
-/// One spelling of a host: lower case, without user, port and final dot. A malformed one counts too, because an absent
-/// attribute would skip the rules that name it.
-fn host_name(authority: &[u8]) -> Option<Vec<u8>> {
-    let host = authority.rsplit(|byte| *byte == b'@').next()?;
-    let host = if host.starts_with(b"[") {
-        host.split_inclusive(|byte| *byte == b']').next()?
-    } else {
-        host.split(|byte| *byte == b':').next()?
-    };
-    (!authority.is_empty()).then(|| host.strip_suffix(b".").unwrap_or(host).to_ascii_lowercase())
 }
 
 async fn decide<D: Decider>(

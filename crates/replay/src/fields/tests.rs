@@ -103,3 +103,15 @@ fn ports_and_a_final_dot_are_dropped_as_by_the_server() {
         check(line, None, (attribute, "192.0.2.4"), None);
     }
 }
+
+#[test]
+fn a_malformed_host_is_spelled_as_by_the_server() {
+    for (logged, host) in [
+        ("Café.Example:8443", "café.example"),
+        ("Shop.Example:80:80", "shop.example"),
+        ("My Shop.", "my shop"),
+        ("ann@[2001:DB8::1]:443", "[2001:db8::1]"),
+    ] {
+        check(&format!(r#"{{"ts":1772618400,"host":"{logged}"}}"#), None, ("host", host), None);
+    }
+}
