@@ -66,7 +66,7 @@ struct TimeoutArg {
 pub(crate) struct Remote {
     pub(crate) channel: Channel,
     url: String,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
     authorization: Option<MetadataValue<Ascii>>,
 }
 

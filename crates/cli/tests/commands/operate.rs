@@ -244,6 +244,22 @@ fn a_bundle_holds_no_key_no_secret_and_no_value_and_names_who_did_not_answer() {
 }
 
 #[test]
+fn a_backup_from_a_frozen_node_times_out_and_leaves_no_file() {
+    let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let admin = frozen.local_addr().unwrap().to_string();
+    // Ends a command that would wait for ever.
+    std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_secs(20));
+        drop(frozen);
+    });
+    let folder = tempfile::tempdir().unwrap();
+    let backup = folder.path().join("backup");
+    let save = ["snapshot", "save", backup.to_str().unwrap(), "--admin", &admin, "--timeout", "1s"];
+    check_fails(&save, 1, "did not answer within 1s");
+    assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 0);
+}
+
+#[test]
 fn a_configuration_is_printed_as_it_takes_effect() {
     let folder = tempfile::tempdir().unwrap();
     let config = file(&folder, "edge.yaml", "upstreams: [http://10.0.0.1:7600]\n");

@@ -43,9 +43,12 @@ pub(super) fn save(file: &Path, server: &AdminServer) -> Result<ArchiveSummary, 
 async fn receive(remote: &Remote, mut file: &File) -> Result<(), Failure> {
     let mut client = AdminClient::new(remote.channel.clone());
     let mut request = remote.request(pb::SaveSnapshotRequest {});
-    // The total time grows with the cluster, so only each chunk has a timeout.
+    // The total time grows with the cluster, so only the start and each chunk have a timeout.
     request.metadata_mut().remove("grpc-timeout");
-    let response = client.save_snapshot(request).await;
+    let response = timeout(remote.timeout, client.save_snapshot(request)).await.map_err(|_| {
+        Failure::error(anyhow!("the node did not answer within {:?}", remote.timeout))
+            .with_next_step("name another node with --admin, or give it longer with --timeout")
+    })?;
     let mut stream = response.map_err(|status| remote.failure_from(&status))?.into_inner();
     loop {
         let next = timeout(CHUNK_TIMEOUT, stream.message()).await;
