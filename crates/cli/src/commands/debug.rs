@@ -1,7 +1,8 @@
 //! `leasehold debug bundle`: collects diagnostics into one archive that is safe to share.
 //!
-//! Invariant: it contains no counter key, secret or attribute value unless a flag asks for them. Its size and collection
-//! time are bounded, and servers that do not respond are skipped.
+//! Invariant: it contains no counter key, secret or attribute value unless a flag asks for them, or a note warns of
+//! the values in the rule names of a ratelimit file. Its size and collection time are bounded, and servers that do not
+//! respond are skipped.
 
 mod archive;
 mod collect;

@@ -244,6 +244,18 @@ fn a_bundle_holds_no_key_no_secret_and_no_value_and_names_who_did_not_answer() {
 }
 
 #[test]
+fn a_bundle_warns_of_the_values_in_a_ratelimit_file() {
+    let ratelimit = "domain: api\ndescriptors: [{ key: token, value: hush, rate_limit: { unit: day, requests_per_unit: 1 } }]\n";
+    for (rules, is_warned) in [(RULES, false), (ratelimit, true)] {
+        let folder = tempfile::tempdir().unwrap();
+        let dev = Dev::start(&file(&folder, "rules.yaml", rules));
+        let out = folder.path().join("bundle.tar.gz");
+        let (code, said) = operate(&dev.admin, &["debug", "bundle", out.to_str().unwrap()]);
+        assert_eq!((code, said.contains("envoyproxy/ratelimit")), (0, is_warned), "{said}");
+    }
+}
+
+#[test]
 fn a_backup_from_a_frozen_node_times_out_and_leaves_no_file() {
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let admin = frozen.local_addr().unwrap().to_string();

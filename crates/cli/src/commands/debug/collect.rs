@@ -127,6 +127,13 @@ async fn rules_of(
         }
         match rules::parse(&domain.name, &text, &DUMMY_KEY_SECRET) {
             Ok(read) => {
+                if read.is_ratelimit() {
+                    bundle.note(format!(
+                        "{folder}: {} is an envoyproxy/ratelimit file, whose descriptor values are part of rule names \
+                         and metrics; check them before you share this bundle",
+                        domain.name
+                    ));
+                }
                 bundle.add(
                     format!("{folder}/rules/{file}.json"),
                     output::json_text(&rules_without_values(&read)),
