@@ -19,6 +19,13 @@ pub(super) fn add(file: &Path, bundle: &mut Bundle) {
     match end_of(file) {
         Ok(text) => {
             let kept: Vec<&str> = text.lines().filter(|line| is_safe_to_share(line)).collect();
+            if kept.is_empty() {
+                bundle.note(format!(
+                    "log.txt is empty: {} has no line of leasehold at INFO or above; export the log without \
+                     prefixes, as journalctl -o cat does",
+                    file.display()
+                ));
+            }
             bundle.add("log.txt", kept.join("\n") + "\n");
         }
         Err(error) => bundle.note(format!("{} could not be read: {error}", file.display())),

@@ -66,6 +66,18 @@ fn log_lines_that_may_hold_keys_are_left_out() {
 }
 
 #[test]
+fn a_log_of_which_no_line_is_kept_gets_a_note() {
+    let line = "2026-12-01T00:00:00.000000Z  INFO leasehold_node: ready\n";
+    for (prefix, notes) in [("", 0), ("Dec 01 00:00:00 host leasehold[7]: ", 1), ("node-1  | ", 1)] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), format!("{prefix}{line}")).unwrap();
+        let mut bundle = Bundle::default();
+        logs::add(file.path(), &mut bundle);
+        assert_eq!(bundle.notes.len(), notes, "{prefix}");
+    }
+}
+
+#[test]
 fn unreachable_servers_are_listed() {
     let silent = [("http://10.0.0.3:7602".to_owned(), "connection refused".to_owned())];
     let bundle = Bundle::default();
