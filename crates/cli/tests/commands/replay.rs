@@ -221,3 +221,17 @@ fn ipv6_clients_count_by_the_given_prefix() {
     let limited = |flags| report(LOGIN, &log, flags)["results"][0]["keys"].as_array().unwrap().len();
     assert_eq!([limited(&[]), limited(&["--v6-prefix", "128"])], [1, 0]);
 }
+
+#[test]
+fn more_logs_than_the_soft_limit_on_open_files_are_merged() {
+    let folder = tempfile::tempdir().unwrap();
+    file(&folder, "rules.yaml", LOGIN);
+    for index in 0..100 {
+        file(&folder, &format!("{index}.csv"), &csv());
+    }
+    let script = r#"ulimit -Sn 64 && exec "$0" simulate --rules rules.yaml *.csv"#;
+    let mut shell = Command::new("sh");
+    let output =
+        shell.args(["-c", script, env!("CARGO_BIN_EXE_leasehold")]).current_dir(&folder).output().unwrap();
+    assert!(stdout(&output).starts_with("400 requests"), "{output:?}");
+}

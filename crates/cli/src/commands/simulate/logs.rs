@@ -7,6 +7,7 @@ use anyhow::anyhow;
 use jiff::tz::TimeZone;
 use leasehold_limit::rules::Domain;
 use leasehold_service::config::AddressConfig;
+use leasehold_service::descriptors;
 
 use crate::commands::rules::lint;
 use crate::failure::{Failure, Outcome};
@@ -80,6 +81,8 @@ impl LogFormat {
                 fields.with_v6_prefix(self.v6_prefix).with_trusted_proxies(&self.trusted_proxies)
             })
             .map_err(|why| Failure::usage(anyhow!(why)))?;
+        // All logs are open at once, and a load balancer writes about a thousand files a day.
+        descriptors::raise(0);
         Ok(Logs::open(paths, fields, self.sort_buffer)?)
     }
 }
