@@ -76,6 +76,18 @@ fn a_wrapped_line_wins_over_the_path_of_its_shipper() {
 }
 
 #[test]
+fn a_wrapped_line_wins_over_the_host_of_its_shipper() {
+    for message in [
+        r#"[2026-03-04T10:00:00.000Z] "GET / HTTP/2" 200 - 0 5 3 2 "-" "curl" "id" "shop.example" "10.0.0.1:80""#,
+        r#"{"time":"2026-03-04T10:00:00Z","authority":"shop.example"}"#,
+        &format!("shop.example:443 {}", nginx("GET /", "-")),
+    ] {
+        let line = serde_json::json!({ "host": "machine-1", "message": message });
+        check(&line.to_string(), None, ("host", "shop.example"), None);
+    }
+}
+
+#[test]
 fn a_local_hour_that_occurs_twice_takes_two_hours() {
     let zone = jiff::tz::TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
     let local = ["01:50", "02:10", "02:35", "02:55", "02:05", "02:30", "02:50", "03:10"];

@@ -28,7 +28,8 @@ pub(super) fn split(line: &str) -> Result<Vec<(String, String)>, String> {
     // A `time` without a colon is more likely a duration in an application's message.
     if is_docker || wrapped.iter().flatten().any(|(name, value)| name == "time" && value.contains(':')) {
         // These are the shipper's, and count only if the wrapped line has none. A nested name has that lower priority.
-        let of_shipper = fields.iter_mut().filter(|(name, _)| name == "time" || name == "path");
+        let of_shipper =
+            fields.iter_mut().filter(|(name, _)| matches!(name.as_str(), "time" | "path" | "host"));
         of_shipper.for_each(|(name, _)| name.insert_str(0, "log."));
     }
     fields.extend(wrapped.into_iter().flatten());
