@@ -63,12 +63,13 @@ pub(super) fn with_key_added(file: &str, before: &str, entry: &str) -> Result<St
     let records =
         |text: &str| key_records(file, text).map_err(|message| Failure::usage(anyhow!("{file}: {message}")));
     let known = records(before)?.len();
-    let prefix = if before.trim().is_empty() || known == 0 && before.contains("keys: []") {
-        before.replace("keys: []", "") + "keys:\n"
-    } else {
-        before.trim_end().to_owned() + "\n"
-    };
-    let after = prefix + entry;
+    let mut lines: Vec<String> = before.trim_end().lines().map(str::to_owned).collect();
+    let has_field = |line: &str| line.split('#').next().is_some_and(|setting| setting.contains("keys"));
+    match lines.iter().position(|line| has_field(line)) {
+        Some(index) => lines[index] = lines[index].replace("keys: []", "keys:"),
+        None => lines.push("keys:".to_owned()),
+    }
+    let after = lines.join("\n") + "\n" + entry;
     let all = records(&after)?;
     let usable = ApiKeys::new(&all).map_err(|error| Failure::usage(anyhow!("{file}: {error}")))?;
     if usable.len() != known + 1 {

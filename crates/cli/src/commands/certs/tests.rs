@@ -109,3 +109,25 @@ fn a_replaced_file_keeps_its_owner_group_and_mode() {
         assert_eq!(access(), before, "{words}");
     }
 }
+
+#[test]
+fn the_first_key_is_added_to_any_empty_list_and_comments_stay() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    for (before, head) in [
+        ("", "keys:\n"),
+        ("# our keys\n", "# our keys\nkeys:\n"),
+        ("# our keys", "# our keys\nkeys:\n"),
+        ("---\n", "---\nkeys:\n"),
+        ("keys:", "keys:\n"),
+        ("keys:\n#  - id: revoked\n", "keys:\n#  - id: revoked\n"),
+        ("keys: [] # none", "keys: # none\n"),
+        ("# was keys: []\nkeys:\n", "# was keys: []\nkeys:\n"),
+    ] {
+        fs::write(dir.join("keys"), before).unwrap();
+        certs(dir, "key shop --domain api --file DIR/keys").expect(before);
+        let after = text(dir, "keys");
+        assert!(after.starts_with(head), "{before:?}: {after}");
+        assert_eq!(key_records("keys", &after).unwrap().len(), 1, "{before:?}");
+    }
+}
