@@ -42,8 +42,13 @@ pub(super) fn write_new(dir: &Path, files: &[(&PathBuf, &str, Mode)], force: boo
     Ok(())
 }
 
-/// Creates or atomically replaces a file.
+/// Creates or atomically replaces a file. Of a symbolic link, it writes the target.
 pub(super) fn replace(path: &Path, text: &str, mode: Mode) -> io::Result<()> {
+    let target = follow_links(path)?;
+    let path = target.as_path();
+    if path.exists() && !path.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{}", std::process::id()));
     let temporary = PathBuf::from(temporary);
@@ -59,6 +64,17 @@ pub(super) fn replace(path: &Path, text: &str, mode: Mode) -> io::Result<()> {
         // The temporary file may not exist.
         let _ = fs::remove_file(&temporary);
     })
+}
+
+/// The file that `path` leads to, which need not exist. A cycle of links is an error of `canonicalize`.
+fn follow_links(path: &Path) -> io::Result<PathBuf> {
+    match fs::canonicalize(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => match fs::read_link(path) {
+            Ok(target) => follow_links(&path.with_file_name(target)),
+            Err(_) => Ok(path.to_owned()),
+        },
+        found => found,
+    }
 }
 
 /// Gives `file` the owner, group and mode of the one that it replaces, which a server may be reading as another user.

@@ -1,7 +1,7 @@
 //! The contents and permissions of the files that `certs` writes.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 
 use clap::Parser as _;
 use leasehold_identity::{ApiKeys, Credentials, Pem};
@@ -130,4 +130,38 @@ fn the_first_key_is_added_to_any_empty_list_and_comments_stay() {
         assert!(after.starts_with(head), "{before:?}: {after}");
         assert_eq!(key_records("keys", &after).unwrap().len(), 1, "{before:?}");
     }
+}
+
+#[test]
+fn a_symbolic_link_stays_and_its_target_is_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    certs(dir, "init --cluster prod --dir DIR").unwrap();
+    for (words, link) in [
+        ("key shop --domain api --file DIR/keys", "keys"),
+        ("issue node n1 --dir DIR --force", "node-n1.key"),
+    ] {
+        let target = format!("{link}.target");
+        symlink(&target, dir.join(link)).unwrap();
+        // The first run creates the target, and the second replaces it.
+        let [first, second] = [(); 2].map(|()| {
+            certs(dir, words).unwrap();
+            assert!(dir.join(link).is_symlink(), "{words}");
+            text(dir, &target)
+        });
+        assert_ne!(first, second, "{words}");
+    }
+}
+
+#[test]
+fn a_link_to_a_special_file_or_to_itself_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    certs(dir, "init --cluster prod --dir DIR").unwrap();
+    let _socket = std::os::unix::net::UnixListener::bind(dir.join("socket")).unwrap();
+    symlink("socket", dir.join("node-n1.pem")).unwrap();
+    symlink("node-n2.pem", dir.join("node-n2.pem")).unwrap();
+    assert!(certs(dir, "issue node n1 --dir DIR --force").is_err());
+    assert!(certs(dir, "issue node n2 --dir DIR --force").is_err());
+    assert!(!dir.join("socket").is_file());
 }
