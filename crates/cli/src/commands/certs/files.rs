@@ -42,6 +42,14 @@ pub(super) fn write_new(dir: &Path, files: &[(&PathBuf, &str, Mode)], force: boo
     Ok(())
 }
 
+/// Waits for other editors of the file, and excludes them until the result is dropped. The lock is on the folder,
+/// because [`replace`] gives the file a new inode.
+pub(super) fn lock_for_edit(path: &Path) -> io::Result<File> {
+    let folder = File::open(follow_links(path)?.with_file_name("."))?;
+    folder.lock()?;
+    Ok(folder)
+}
+
 /// Creates or atomically replaces a file. Of a symbolic link, it writes the target.
 pub(super) fn replace(path: &Path, text: &str, mode: Mode) -> io::Result<()> {
     let target = follow_links(path)?;

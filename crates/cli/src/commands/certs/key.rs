@@ -9,7 +9,7 @@ use leasehold_service::files::read_text;
 use leasehold_service::security::{key_entry, key_records};
 use serde_json::json;
 
-use super::files::{Mode, replace};
+use super::files::{Mode, lock_for_edit, replace};
 use super::parse_name;
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
@@ -36,6 +36,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     let domains = Domains::of(args.domains.iter().map(String::as_str))
         .map_err(|error| Failure::usage(anyhow!("--domain: {error}")))?;
     let file = args.file.display().to_string();
+    let _lock = lock_for_edit(&args.file).with_context(|| format!("cannot lock the folder of {file}"))?;
     let before = match read_text(&args.file, FILE_BYTES_MAX) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
