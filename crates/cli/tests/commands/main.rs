@@ -29,6 +29,13 @@ fn run(args: &[&str]) -> Output {
     leasehold(args).output().unwrap()
 }
 
+/// Reports that a test is skipped, or fails it if `LEASEHOLD_REQUIRE` lists what is missing.
+fn skip_without(what: &str) {
+    let required = std::env::var("LEASEHOLD_REQUIRE").unwrap_or_default();
+    assert!(!required.split(',').any(|name| name == what), "LEASEHOLD_REQUIRE={required}, but no {what}");
+    eprintln!("skipped: needs {what}");
+}
+
 fn stdout(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }

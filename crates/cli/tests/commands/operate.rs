@@ -288,9 +288,7 @@ fn has_script() -> bool {
     if Command::new("script").arg("--version").output().is_ok_and(|output| output.status.success()) {
         return true;
     }
-    let required = std::env::var("LEASEHOLD_REQUIRE").unwrap_or_default();
-    assert!(!required.split(',').any(|name| name == "script"), "LEASEHOLD_REQUIRE={required}, but no script");
-    eprintln!("skipped: needs script");
+    skip_without("script");
     false
 }
 

@@ -88,8 +88,10 @@ fn follow_links(path: &Path) -> io::Result<PathBuf> {
 /// Gives `file` the owner, group and mode of the one that it replaces, which a server may be reading as another user.
 fn inherit_access(file: &File, replaced: &Path) -> io::Result<()> {
     let Ok(old) = fs::metadata(replaced) else { return Ok(()) };
-    // Only root may give a file away. With another owner or group, the old mode would admit other readers.
-    if fchown(file, Some(old.uid()), Some(old.gid())).is_err() {
+    // Only root may give a file away, but any member may keep the group. With another group, the old mode would admit
+    // other readers.
+    let group = Some(old.gid());
+    if fchown(file, Some(old.uid()), group).or_else(|_| fchown(file, None, group)).is_err() {
         return Ok(());
     }
     file.set_permissions(old.permissions())
