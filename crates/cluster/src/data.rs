@@ -25,6 +25,10 @@ const NODE_BITS: u32 = 48;
 /// Keeps the stored peer list within the size limit of a metadata value. Peers that do not fit are learned from the others.
 const PEERS_BYTES_MAX: usize = 48 << 10;
 
+/// How far the boot counter advances while the wall clock is behind it. Each restart of the gossip task uses the next
+/// number without storing it, and a node that reuses one looks dead. This covers three days of continuous restarts.
+const BOOT_COUNTER_STEP: u64 = 60_000;
+
 /// The subdirectory that holds the replicas.
 pub(crate) const GROUPS_DIR: &str = "groups";
 pub(crate) const RESTORE_MARKER_FILE: &str = "restore.unfinished";
@@ -326,7 +330,9 @@ pub(crate) fn load_or_create_node_id(meta: &Meta) -> Result<NodeId, StartError> 
 
 fn next_boot(meta: &Meta, wall: WallTime) -> Result<u64, MetaError> {
     let last = read_number(meta, BOOT_COUNTER_KEY)?;
-    let boot_counter = last.map_or(0, |last| last.saturating_add(1)).max(wall.0 / 1_000_000);
+    let wall_ms = wall.0 / 1_000_000;
+    let boot_counter =
+        last.filter(|&last| last >= wall_ms).map_or(wall_ms, |last| last.saturating_add(BOOT_COUNTER_STEP));
     meta.put(BOOT_COUNTER_KEY, &boot_counter.to_be_bytes())?;
     Ok(boot_counter)
 }

@@ -44,8 +44,9 @@ const VERSION: u8 = 1;
 const HEADER_LEN: usize = 1 + 8 + 8 + 8 + NONCE_LEN;
 const TAG_LEN: usize = 16;
 
-/// A node's incarnation number. It must increase with every start, even if the clock steps back: persist it and use
-/// `max(previous + 1, wall clock in ms)`. Peers ignore an incarnation below one that they have seen.
+/// A node's incarnation number. It must increase with every start, even if the clock steps back: persist it, and use
+/// the wall clock in ms if that is higher. Otherwise leave a gap after the previous number, because each restart of the
+/// gossip task takes the next one. Peers ignore an incarnation below one that they have seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 

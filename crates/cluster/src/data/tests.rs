@@ -41,10 +41,24 @@ fn the_node_id_is_stable_and_the_boot_counter_increases() {
     assert!(node.0 > 0 && node.0 < 1 << 48);
     assert_eq!(boot_counter, 5_000);
     let again = open(dir.path());
-    assert_eq!((again.node(), again.boot_counter()), (node, 5_001));
+    assert_eq!(again.node(), node);
+    assert!(again.boot_counter() > boot_counter);
     drop(again);
-    let later = DataDir::open(dir.path(), "main", LEVELS, WallTime(9_000_000_000)).unwrap();
-    assert_eq!(later.boot_counter(), 9_000);
+    let later = DataDir::open(dir.path(), "main", LEVELS, WallTime(900_000_000_000)).unwrap();
+    assert_eq!(later.boot_counter(), 900_000);
+}
+
+#[test]
+fn after_a_clock_step_back_the_boot_counter_skips_the_generations_of_gossip_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    // A gossip task that fails for a day restarts every 5 s.
+    let restarts = 86_400 / 5;
+    let mut last = open(dir.path()).boot_counter();
+    for wall in [WALL, WallTime(1_000_000_000), WallTime(9_000_000_000)] {
+        let next = DataDir::open(dir.path(), "main", LEVELS, wall).unwrap().boot_counter();
+        assert!(next > last + restarts, "{next} after {last}");
+        last = next;
+    }
 }
 
 #[test]
