@@ -83,7 +83,7 @@ pub struct GossipConfig {
     /// The advertised address. `None`: the host of `peers.advertise`, with the port of `listen`.
     #[serde(deserialize_with = "fields::socket_addr_or_none")]
     pub advertise: Option<SocketAddr>,
-    /// A file with the encryption key, the same on every node.
+    /// A file with the encryption key, the same on every node. A key on a second line only decrypts, for rotation.
     pub key_file: Option<PathBuf>,
 }
 
