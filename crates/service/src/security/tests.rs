@@ -189,3 +189,32 @@ fn the_client_and_admin_listeners_require_the_configured_credentials() {
     assert!(keyed.clients(plaintext).keys.is_some() && !keyed.clients(plaintext).anonymous);
     assert!(keyed.operators(plaintext).keys.is_none());
 }
+
+#[tokio::test]
+async fn each_expiry_is_logged_when_it_happens() {
+    let folder = Folder::new();
+    // With a single subscriber, another test's thread could disable the event for all threads.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let log = folder.folder.path().join("log");
+    let writer = std::sync::Mutex::new(fs::File::create(&log).unwrap());
+    let _capture = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(writer).finish());
+    let count = |which: &str, words: &str| {
+        let text = fs::read_to_string(&log).unwrap();
+        text.lines().filter(|line| line.contains(which) && line.contains(words)).count()
+    };
+    let security = folder.load().unwrap();
+    let credentials = security.credentials.clone().unwrap();
+    let meters = CertificateMeters::register(&mut Registry::default());
+    let clock = Arc::new(AtomicU64::new(now()));
+    let read = Arc::clone(&clock);
+    let watch = Watch::new(security, meters, Arc::new(move || read.load(Ordering::Relaxed)));
+    tokio::spawn(watch.run(CancellationToken::new()));
+    let (own, root) = ("the certificate", "the CA's certificate");
+    for (which, expiry) in [(own, credentials.not_after().unwrap()), (root, credentials.ca_not_after())] {
+        clock.store(expiry - 10, Ordering::Relaxed);
+        until("it expires soon", || count(which, "expires soon") == 1).await;
+        clock.store(expiry + 10, Ordering::Relaxed);
+        until("it has expired", || count(which, "has expired") == 1).await;
+    }
+    assert_eq!(count(root, "no longer accepted"), 0);
+}

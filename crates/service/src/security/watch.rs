@@ -172,22 +172,31 @@ impl Watch {
         }
     }
 
-    /// Warns once a day until the certificate is replaced.
+    /// Warns once a day until the certificate is replaced, and when it expires.
     fn warn_of_expiry(&mut self) {
         let Some(credentials) = &self.security.credentials else { return };
         let now = (self.unix_clock)();
         let (own, ca) = (credentials.not_after().unwrap_or(u64::MAX), credentials.ca_not_after());
-        let left = own.min(ca).saturating_sub(now);
-        let warned = self.warned_at.is_some_and(|at| now.saturating_sub(at) < DAY_SECONDS);
-        if left > WARN_BEFORE_SECONDS || warned {
+        let is_due = self.warned_at.is_none_or(|at| {
+            now.saturating_sub(at) >= DAY_SECONDS
+                || [own, ca].into_iter().any(|expiry| at < expiry && expiry <= now)
+        });
+        if !is_due {
             return;
         }
-        self.warned_at = Some(now);
-        let which = if ca < own { "the CA's certificate" } else { "the certificate" };
-        if left == 0 {
-            tracing::warn!(which, "has expired and is no longer accepted; issue another");
-        } else {
-            tracing::warn!(which, days = left / DAY_SECONDS, "expires soon; issue another");
+        // rustls checks the expiry of an intermediate CA but not of a root. Other TLS libraries check both.
+        for (which, expiry, effect) in [
+            ("the certificate", own, "is no longer accepted"),
+            ("the CA's certificate", ca, "may be rejected"),
+        ] {
+            match expiry.saturating_sub(now) {
+                0 => tracing::warn!(which, "has expired and {effect}; issue another"),
+                left @ 1..=WARN_BEFORE_SECONDS => {
+                    tracing::warn!(which, days = left / DAY_SECONDS, "expires soon; issue another");
+                }
+                _ => continue,
+            }
+            self.warned_at = Some(now);
         }
     }
 }
