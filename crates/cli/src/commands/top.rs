@@ -12,7 +12,7 @@ use std::io::{self, IsTerminal};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 
@@ -34,7 +34,7 @@ pub(crate) struct Args {
     /// The refresh interval.
     #[arg(long, default_value = "1s", value_parser = parse_every, value_name = "TIME")]
     every: Duration,
-    /// Exit after N refreshes.
+    /// Exit after N refreshes, with code 1 if all of them failed.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Show attribute values instead of hashes. Requires admin.show_key_values.
@@ -67,7 +67,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     let mut model = Model::new(args.server.address(), args.show_values);
     if format == Format::Json || args.plain || !io::stdout().is_terminal() || !io::stdin().is_terminal() {
         lines(&updates, &mut model, args.count, format);
-        return Ok(Outcome::Done);
+        return outcome(&model, args.count);
     }
     let mut terminal = ratatui::try_init()
         .context("cannot use the terminal")
@@ -75,7 +75,15 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     let ended = screen(&mut terminal, &updates, &mut model, args.count);
     ratatui::restore();
     ended.context("drawing on the terminal").map_err(Failure::error)?;
-    Ok(Outcome::Done)
+    outcome(&model, args.count)
+}
+
+/// With `--count`, it is an error if no refresh had rates to show. Without, the user has ended the command.
+fn outcome(model: &Model, count: Option<u64>) -> Result<Outcome, Failure> {
+    match &model.poll_error {
+        Some(why) if count.is_some() && model.rates.is_none() => Err(Failure::error(anyhow!("{why}"))),
+        Some(_) | None => Ok(Outcome::Done),
+    }
 }
 
 /// Prints each sample until stdout is closed.

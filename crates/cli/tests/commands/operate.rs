@@ -352,3 +352,16 @@ fn a_terminal_gets_colours_unless_no_color_is_set() {
         assert_eq!(screen.contains("\x1b["), coloured, "{screen:?}");
     }
 }
+
+#[test]
+fn top_with_a_count_fails_if_every_poll_does() {
+    let folder = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&file(&folder, "rules.yaml", RULES));
+    for format in ["table", "json"] {
+        let top = ["top", "--count", "2", "--every", "200ms", "--output", format];
+        // The client port accepts connections, but has no admin API.
+        let (code, said) = operate(&dev.clients, &top);
+        assert!(code == 1 && said.contains("error: "), "{said}");
+        assert_eq!(operate(&dev.admin, &top).0, 0);
+    }
+}
