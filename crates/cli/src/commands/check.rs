@@ -307,6 +307,7 @@ pub(super) fn to_json(answer: &pb::CheckResponse) -> Value {
     json!({
         "verdict": verdict,
         "degraded": answer.degraded,
+        "unknown_domain": answer.unknown_domain,
         "rules_version": answer.rules_version,
         "matched": answer.matched.iter().map(matched_json).collect::<Vec<_>>(),
     })

@@ -126,6 +126,18 @@ fn what_needs_no_server_has_its_documented_shape() {
 }
 
 #[test]
+fn a_check_and_a_peek_say_whether_the_domain_is_unknown() {
+    let folder = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&file(&folder, "rules.yaml", RULES));
+    for command in ["check", "peek"] {
+        for (domain, is_unknown) in [("api", false), ("apj", true)] {
+            let output = run(&[command, domain, "path=/", "--server", &dev.clients, "--output", "json"]);
+            assert_eq!(json_of(&output)["unknown_domain"], is_unknown, "{command} {domain}");
+        }
+    }
+}
+
+#[test]
 fn what_a_cluster_answers_has_its_documented_shape() {
     let folder = tempfile::tempdir().unwrap();
     let rules = file(&folder, "rules.yaml", RULES);
