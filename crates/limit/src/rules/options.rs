@@ -2,6 +2,7 @@
 //!
 //! The two types are opaque, so a setting can be added without breaking code that builds or destructures a rule.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::conditions::Exemption;
@@ -165,6 +166,14 @@ impl Domain {
     pub fn descriptors_without_limit(&self) -> Vec<String> {
         let Lookup::Tree(tree) = &self.options.lookup else { return Vec::new() };
         tree.without_limit()
+    }
+
+    /// The wildcard descriptors of an envoyproxy/ratelimit file, by the path above them, such as `key_value.key.`.
+    /// Each is its `key_value` and its `share_threshold`. Siblings are in the order in which they are tried.
+    #[must_use]
+    pub fn wildcard_descriptors(&self) -> BTreeMap<String, Vec<(String, bool)>> {
+        let Lookup::Tree(tree) = &self.options.lookup else { return BTreeMap::new() };
+        tree.wildcards()
     }
 
     /// The options of the rule that represents a limit sent with the request.

@@ -141,6 +141,8 @@ fn domain_text(domain: &DomainDiff) -> String {
     let removed = count(|change| matches!(change, Change::Removed(_)));
     let changed = count(|change| matches!(change, Change::Changed(_)));
     let mut text = format!("domain {}, {}: ", domain.domain, domain.file);
+    let wildcards: Vec<_> =
+        domain.wildcard_changes.iter().map(|line| format!("  ~ descriptor {line}\n")).collect();
     if domain.changes.is_empty() {
         // Not every setting is a field of a rule: `share_threshold` in a ratelimit file, for one.
         text.push_str(if domain.has_other_settings {
@@ -148,7 +150,7 @@ fn domain_text(domain: &DomainDiff) -> String {
         } else {
             "no rule differs, only comments, order or layout\n"
         });
-        return text;
+        return text + &wildcards.concat();
     }
     let new = if domain.is_new { "the server has no such domain; " } else { "" };
     text.push_str(&format!(
@@ -180,7 +182,7 @@ fn domain_text(domain: &DomainDiff) -> String {
             }
         }
     }
-    text
+    text + &wildcards.concat()
 }
 
 fn to_json(found: &Diff) -> Value {

@@ -3,7 +3,7 @@
 //! Each entry of a descriptor descends one level: to the exact `key_value`, else to the first wildcard that matches,
 //! else to the bare key. There is no backtracking, and only the limit at the last entry applies.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 
@@ -64,6 +64,16 @@ impl Children {
         paths
     }
 
+    /// Adds the wildcards here and below to `found`, each under the dotted labels above it.
+    fn list_wildcards(&self, prefix: &str, found: &mut BTreeMap<String, Vec<(String, bool)>>) {
+        for Branch { label, share_threshold, children, .. } in &self.all {
+            if label.contains('*') {
+                found.entry(prefix.to_owned()).or_default().push((label.clone(), *share_threshold));
+            }
+            children.list_wildcards(&format!("{prefix}{label}."), found);
+        }
+    }
+
     /// Adds a child. Returns whether its label is new.
     pub(super) fn insert(&mut self, child: Branch) -> bool {
         let position = self.all.len();
@@ -92,6 +102,12 @@ impl Tree {
 
     pub(in crate::rules) fn without_limit(&self) -> Vec<String> {
         self.root.children.without_limit()
+    }
+
+    pub(in crate::rules) fn wildcards(&self) -> BTreeMap<String, Vec<(String, bool)>> {
+        let mut found = BTreeMap::new();
+        self.root.children.list_wildcards("", &mut found);
+        found
     }
 
     /// The limit and counter of a descriptor. `rule` looks up a rule by its position.

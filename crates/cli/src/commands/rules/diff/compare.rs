@@ -23,6 +23,8 @@ pub(super) struct DomainDiff {
     pub(super) has_other_settings: bool,
     /// By rule: those of the file in its order, then those that are gone, then descriptors without a limit.
     pub(super) changes: Vec<(String, Change)>,
+    /// One line for each changed wildcard descriptor of a ratelimit file.
+    pub(super) wildcard_changes: Vec<String>,
     /// The number of identical rules.
     pub(super) unchanged: usize,
 }
@@ -64,9 +66,10 @@ impl DomainDiff {
         let gone = old_rules.values().filter(|rule| !new_rules.contains_key(&*rule.name));
         changes.extend(gone.map(|rule| (rule.name.to_string(), Change::Removed(summary(rule)))));
         changes.extend(changes_without_limit(ours, theirs));
+        let wildcard_changes = wildcard_changes(ours, theirs);
         let has_other_settings = settings(old).ne(settings(&ours.source));
         let (domain, is_new) = (ours.name.to_string(), theirs.is_none());
-        Self { domain, file, is_new, unified, has_other_settings, changes, unchanged }
+        Self { domain, file, is_new, unified, has_other_settings, changes, wildcard_changes, unchanged }
     }
 
     /// Whether applying the file would change nothing, not even a comment.
@@ -142,6 +145,29 @@ fn changes_without_limit(ours: &Domain, theirs: Option<&Domain>) -> Vec<(String,
     let added = new.difference(&old).map(|name| (name.clone(), Change::Added(what.to_owned())));
     let removed = old.difference(&new).map(|name| (name.clone(), Change::Removed(what.to_owned())));
     added.chain(removed).collect()
+}
+
+/// Changes of `share_threshold` and of the order of wildcards, which are in no rule's fields.
+fn wildcard_changes(ours: &Domain, theirs: Option<&Domain>) -> Vec<String> {
+    let old = theirs.map(Domain::wildcard_descriptors).unwrap_or_default();
+    let mut lines = Vec::new();
+    for (prefix, siblings) in ours.wildcard_descriptors() {
+        let before = old.get(&prefix).into_iter().flatten().enumerate();
+        let before: BTreeMap<&str, (usize, bool)> =
+            before.map(|(position, (label, is_shared))| (label.as_str(), (position, *is_shared))).collect();
+        let mut previous: Option<(usize, &str)> = None;
+        for (label, is_shared) in &siblings {
+            let Some(&(position, was_shared)) = before.get(label.as_str()) else { continue };
+            if was_shared != *is_shared {
+                lines.push(format!("{prefix}{label}: share_threshold: {was_shared} -> {is_shared}"));
+            }
+            if let Some((_, moved)) = previous.filter(|&(old_position, _)| old_position > position) {
+                lines.push(format!("{prefix}{moved}: now tried before {label}"));
+            }
+            previous = Some((position, label.as_str()));
+        }
+    }
+    lines
 }
 
 /// A rule's limit, key and algorithm.

@@ -154,3 +154,30 @@ fn only_a_shorter_lifetime_of_slots_gets_a_warning() {
     assert!(compare::usage_warnings(&domain("5s"), &domain("1m")).is_empty());
     assert!(compare::usage_warnings(&domain("1m"), &domain("5s"))[0].starts_with("api/r: reservation_ttl"));
 }
+
+#[test]
+fn shared_and_reordered_wildcards_are_listed_with_or_without_other_changes() {
+    let domain = |count: u32, more: &str| {
+        let limit = format!("rate_limit: {{ unit: day, requests_per_unit: {count} }}");
+        let text = format!("{{ domain: api, descriptors: [{{ key: u, {limit} }}, {more}] }}");
+        rules::parse("f", &text, &DUMMY_KEY_SECRET).unwrap()
+    };
+    let (a, ab, c) = ("{ key: v, value: a* }", "{ key: v, value: ab* }", "{ key: v, value: c* }");
+    let shared = "{ key: v, value: a*, share_threshold: true }";
+    let nested = |inner: &str| format!("{{ key: n, descriptors: [{inner}] }}");
+    for (old, new, expected) in [
+        (a.to_owned(), shared.to_owned(), Some("v_a*: share_threshold: false -> true")),
+        (nested(shared), nested(a), Some("n.v_a*: share_threshold: true -> false")),
+        (format!("{a}, {ab}"), format!("{ab}, {c}, {a}"), Some("v_ab*: now tried before v_a*")),
+        (format!("{a}, {ab}"), format!("{c}, {a}, {ab}"), None),
+        (format!("{a}, {}", nested(ab)), format!("{}, {a}", nested(ab)), None),
+    ] {
+        for count in [1, 2] {
+            let diff = DomainDiff::new("new.yaml".to_owned(), &domain(count, &new), Some(&domain(1, &old)));
+            let text = domain_text(&diff);
+            let listed: Vec<_> =
+                text.lines().filter_map(|line| line.strip_prefix("  ~ descriptor ")).collect();
+            assert_eq!(listed, Vec::from_iter(expected), "{text}");
+        }
+    }
+}
