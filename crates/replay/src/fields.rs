@@ -95,6 +95,9 @@ const FORWARDED: [&str; 5] = ["xforwardedfor", "httpxforwardedfor", "forwardedfo
 /// Endings of a time field's name, and their units as powers of ten nanoseconds.
 const UNITS: [(&str, u32); 6] = [("ns", 0), ("us", 3), ("ms", 6), ("s", 9), ("sec", 9), ("seconds", 9)];
 
+/// A smaller number in a field named `time` may be a duration. As Unix time, it would be before September 2001.
+const UNIX_TIME_MIN: f64 = 1e9;
+
 /// The slots before those of the attributes. `date` completes a `time` that is only a time of day.
 const BUILT_IN_SLOTS: [&str; 3] = ["time", "cost", "date"];
 const TIME: usize = 0;
@@ -237,6 +240,7 @@ impl Fields {
     ) -> Result<Record, String> {
         let mut best: Vec<Option<MatchedField<'_>>> = vec![None; self.slots.len()];
         let mut forwarded: Vec<Option<&str>> = vec![None; self.slots.len()];
+        let mut timestamp: Option<MatchedField<'_>> = None;
         for (name, value) in fields {
             let value = value.trim();
             let mut offer = |slot_matches: &[SlotMatch]| {
@@ -246,6 +250,12 @@ impl Fields {
                     }
                     if best[found.slot].is_none_or(|(known, ..)| found.rank < known.rank) {
                         best[found.slot] = Some((*found, name, value));
+                    }
+                    if found.slot == TIME
+                        && timestamp.is_none_or(|(known, ..)| found.rank < known.rank)
+                        && is_timestamp(value)
+                    {
+                        timestamp = Some((*found, name, value));
                     }
                 }
             };
@@ -258,6 +268,9 @@ impl Fields {
             if self.slot_matches.len() < NAMES_MAX {
                 self.slot_matches.insert(name.to_owned(), slot_matches);
             }
+        }
+        if best[TIME].is_some_and(|(_, name, value)| self.may_be_a_duration(name, value)) {
+            best[TIME] = timestamp.or(best[TIME]);
         }
         let at = self.time_of(best[TIME], best[DATE])?;
         self.last_time = Some(at);
@@ -304,6 +317,14 @@ impl Fields {
             self.has_absolute_path |= value.starts_with('/');
         }
         Some(value)
+    }
+
+    /// Whether a field that would supply the time yields to another that has a timestamp.
+    fn may_be_a_duration(&self, name: &str, value: &str) -> bool {
+        self.slots[TIME].field.is_none()
+            && self.time.layout.is_none()
+            && name.eq_ignore_ascii_case("time")
+            && value.parse::<f64>().is_ok_and(|number| number < UNIX_TIME_MIN)
     }
 
     fn time_of(
@@ -457,6 +478,11 @@ impl Fields {
 /// A name without case and punctuation.
 fn normalize_name(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+/// Whether a time field's value has a time of day, unlike a duration or a bare date.
+fn is_timestamp(value: &str) -> bool {
+    value.contains(':') || value.parse::<f64>().is_ok_and(|number| number >= UNIX_TIME_MIN)
 }
 
 fn cost(text: &str) -> Result<u64, String> {

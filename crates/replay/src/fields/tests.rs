@@ -127,3 +127,26 @@ fn a_malformed_host_is_spelled_as_by_the_server() {
         check(&format!(r#"{{"ts":1772618400,"host":"{logged}"}}"#), None, ("host", host), None);
     }
 }
+
+#[test]
+fn a_duration_named_time_is_not_the_time_of_the_request() {
+    let seconds = |line: &str, map: &[(String, String)], layout: Option<&str>| {
+        let time = TimeFormat { layout: layout.map(str::to_owned), zone: jiff::tz::TimeZone::UTC };
+        let mut fields = Fields::new(&BTreeSet::new(), map, &[], time).unwrap();
+        Parser::default().parse(line, &mut fields).unwrap().unwrap().at.0 / 1_000_000_000
+    };
+    for (line, expected) in [
+        (r#"{"time":0.003,"timestamp":"2026-03-04T10:00:00Z"}"#, 1_772_618_400),
+        (r#"{"Time":46085,"ts":1772618400}"#, 1_772_618_400),
+        (r#"{"time":"0.003","time_local":"04/Mar/2026:10:00:00 +0000"}"#, 1_772_618_400),
+        (r#"{"log":"{\"time\":3}","stream":"stdout","time":"2026-03-04T10:00:00Z"}"#, 1_772_618_400),
+        (r#"{"time":1772618400,"created_at":"2020-01-01T00:00:00Z"}"#, 1_772_618_400),
+        (r#"{"time":3,"date":"2026-03-04"}"#, 3),
+        (r#"{"t":3,"created_at":"2020-01-01T00:00:00Z"}"#, 3),
+    ] {
+        assert_eq!(seconds(line, &[], None), expected, "{line}");
+    }
+    let line = r#"{"time":3,"ts":1772618400,"log":{"time":1772618400}}"#;
+    assert_eq!(seconds(line, &[("time".to_owned(), "time".to_owned())], None), 3);
+    assert_eq!(seconds(line, &[], Some("unix")), 3);
+}
