@@ -2,7 +2,9 @@
 //! change. Pure.
 //!
 //! A shard does not know the rule of a counter. A counter without a region share is therefore copied both as a global and
-//! as a regional counter, if its domain has such rules. The surplus copies are never used, and expire.
+//! as a regional counter. Shares and regional counters are made only if its domain has such rules. Replicated copies are
+//! always made, because a limit that Envoy sends with a request is global in any domain. Surplus ones are never used,
+//! and expire.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
