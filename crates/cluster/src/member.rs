@@ -14,10 +14,9 @@ mod monitor;
 mod operations;
 mod readiness;
 mod replicas;
+mod seeds;
 mod services;
 mod slow;
-// Detects a second cluster at the seeds.
-mod split;
 mod start;
 
 use std::net::SocketAddr;
@@ -160,7 +159,7 @@ impl Cluster {
     }
 
     /// Like [`Self::start`], with a peer listener that is already bound. This lets several nodes learn each other's ports
-    /// before any of them starts.
+    /// before any of them starts. A sole seed then bootstraps without waiting for members of an existing cluster.
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.

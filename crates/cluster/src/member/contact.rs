@@ -1,15 +1,13 @@
-//! Polls the control group's leader once a second, keeps this node's registration current, and rediscovers peers when the
-//! leader is unreachable.
+//! Polls the control group's leader once a second, keeps this node's registration current, and reports what it waits for.
 //!
-//! Invariant: a discovered address is only a hint. The transport verifies which node answers there.
+//! Invariant: only the leader's reply confirms that this node is a member.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_consensus::transport::Identity;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control, NodeRecord, Refusal, Reply};
-use leasehold_model::{Nanos, NodeId};
+use leasehold_model::NodeId;
 use leasehold_wire::peer::{JoinReply, JoinRequest, ReplicaStatus, StatusReply, StatusRequest};
 use tokio::time::Instant;
 
@@ -17,16 +15,12 @@ use super::catch_up::is_dead;
 use super::readiness::LeaderContact;
 use super::{Inner, Phase, Services, each_second, replicas};
 use crate::membership::reconcile::is_leaving_with_shards_moved;
-use crate::peers::calls::{DISCOVER, JOIN, STATUS};
-use crate::peers::resolve;
+use crate::peers::calls::{JOIN, STATUS};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many nodes one poll tries.
 const ATTEMPTS_MAX: usize = 4;
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
-/// After this long without contact with the leader, the node looks for its peers at the seeds.
-const REDISCOVER_AFTER: Nanos = Nanos::from_secs(2);
 
 /// The status message until the node knows the cluster's state.
 pub(super) const NO_CONTROL_LEADER_MESSAGE: &str = "waiting for a leader of the control group";
@@ -63,10 +57,6 @@ pub(super) async fn run(inner: Arc<Inner>) {
             && (contact == LeaderContact::NotMember || stalled || is_stale(&inner, &control))
         {
             register(&inner, services, leader.node).await;
-        }
-        if inner.readiness.membership_unconfirmed_for(inner.clock.boot()) > REDISCOVER_AFTER {
-            let foreign_seeds = rediscover_peers(&inner).await;
-            report_waiting(&inner, &foreign_seeds);
         }
     }
 }
@@ -190,48 +180,8 @@ fn was_leaving(inner: &Inner) -> bool {
     *inner.decommissioned.borrow() || is_leaving_with_shards_moved(&inner.control.borrow(), inner.data.node())
 }
 
-/// The addresses behind the seeds at which another node can answer.
-pub(super) async fn seeds_to_ask(inner: &Inner) -> Vec<String> {
-    let mut targets = Vec::new();
-    for seed in &inner.bootstrap_state.discovery_request().seeds {
-        targets.extend(resolve::addresses_to_dial(seed).await);
-    }
-    targets.retain(|address| !resolve::is_own_loopback(address, inner.transport.address()));
-    targets
-}
-
-/// The node that answers at `address`, if it belongs to any cluster.
-pub(super) async fn member_at(inner: &Inner, address: &str) -> Option<Identity> {
-    let request = inner.bootstrap_state.discovery_request().clone().encode();
-    inner.transport.call_address(address, DISCOVER, request, PROBE_TIMEOUT).await.ok()?.0
-}
-
-/// Updates the addresses of disconnected peers from the seeds and from gossip, since they may have changed while this node
-/// was down. Returns the seeds at which a node of another cluster answers.
-async fn rediscover_peers(inner: &Inner) -> Vec<String> {
-    let mut foreign_seeds = Vec::new();
-    let Some(me) = inner.transport.identity() else { return foreign_seeds };
-    let disconnected = |node: NodeId| node != me.node && !inner.transport.peers().contains(&(node, true));
-    for seed in seeds_to_ask(inner).await {
-        match member_at(inner, &seed).await {
-            Some(peer) if peer.cluster != me.cluster => foreign_seeds.push(seed),
-            Some(peer) if disconnected(peer.node) => inner.transport.set_peer(peer.node, &seed),
-            Some(_) | None => {}
-        }
-    }
-    let known = Arc::clone(&inner.control.borrow());
-    for member in inner.gossip.members().live() {
-        let address = &member.profile.peer_address;
-        let moved = known.nodes().get(&member.id).is_some_and(|node| node.peer_address != *address);
-        if moved && disconnected(member.id) {
-            inner.transport.set_peer(member.id, address);
-        }
-    }
-    foreign_seeds
-}
-
 /// Publishes what the node is waiting for, while it has a cluster but no control state.
-fn report_waiting(inner: &Inner, foreign_seeds: &[String]) {
+pub(super) fn report_waiting(inner: &Inner, foreign_seeds: &[String]) {
     let initial_members = inner
         .bootstrap_state
         .bootstrap_record()

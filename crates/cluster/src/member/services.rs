@@ -14,7 +14,7 @@ use leasehold_wire::peer::BootstrapRecord;
 use parking_lot::Mutex;
 
 use super::{
-    Inner, Phase, catch_up, contact, data_check, drain, events, load, monitor, replicas, slow, split,
+    Inner, Phase, catch_up, contact, data_check, drain, events, load, monitor, replicas, seeds, slow,
 };
 use crate::context::Context;
 use crate::coordinator::Coordinator;
@@ -230,8 +230,8 @@ fn run(inner: &Arc<Inner>, reconciler: Reconciler) {
     inner.spawn_until_stopped(catch_up::watch(Arc::clone(inner)));
     // Detects a data directory of another cluster.
     inner.spawn_until_stopped(data_check::watch(Arc::clone(inner)));
-    // Detects a second cluster at the seeds.
-    inner.spawn_until_stopped(split::watch(Arc::clone(inner)));
+    // Finds peers that have moved, and prevents or reports a second cluster at the seeds.
+    inner.spawn_until_stopped(seeds::watch(Arc::clone(inner)));
     inner.spawn_until_stopped(drain::watch(Arc::clone(inner)));
     inner.spawn_until_stopped(monitor::clock_offsets(Arc::clone(inner)));
     inner.spawn_until_stopped(replicas::compare_states(Arc::clone(inner)));

@@ -5,6 +5,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use leasehold_consensus::log::Log;
 use leasehold_consensus::transport::{ClusterId, Identity, Transport, TransportConfig};
@@ -14,6 +15,7 @@ use leasehold_wire::peer::{BOOTSTRAP_NODES_MAX, BOOTSTRAP_TEXT_BYTES_MAX, Bootst
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -49,6 +51,9 @@ async fn boot(
     fatal: FatalHandler,
 ) -> Result<Arc<Inner>, StartError> {
     check(&config)?;
+    // Several seeds rarely lose their disks together, and no cluster knows a port that the caller has just chosen.
+    let may_replace_sole_seed = config.seeds.len() == 1 && listener.is_none();
+    let invitation_wait = if may_replace_sole_seed { bootstrap::INVITATION_WAIT } else { Duration::ZERO };
     let stop = CancellationToken::new();
     let reporter = FatalReporter { fatal, reported: Arc::new(AtomicBool::new(false)), stop: stop.clone() };
     let (data, log) = open(&config, clock.as_ref(), reporter.clone()).await?;
@@ -85,7 +90,7 @@ async fn boot(
     });
     inject_latency(&inner);
     inner.spawn_until_stopped(monitor::disk(Arc::clone(&inner)));
-    match begin(&inner).await {
+    match begin(&inner, invitation_wait).await {
         Ok(()) => Ok(inner),
         Err(error) => {
             inner.shutdown().await;
@@ -109,7 +114,7 @@ fn inject_latency(inner: &Arc<Inner>) {
 
 /// An existing member starts its services here, so that unreadable data fails the start. A new node looks for a cluster in
 /// the background.
-async fn begin(inner: &Arc<Inner>) -> Result<(), StartError> {
+async fn begin(inner: &Arc<Inner>, invitation_wait: Duration) -> Result<(), StartError> {
     let reporter = inner.fatal.clone();
     bootstrap::serve(
         &inner.transport,
@@ -122,7 +127,7 @@ async fn begin(inner: &Arc<Inner>) -> Result<(), StartError> {
     }
     let joining = Arc::clone(inner);
     let startup_task = tokio::spawn(async move {
-        if let Err(error) = join(&joining).await {
+        if let Err(error) = join(&joining, invitation_wait).await {
             joining.fatal.report(&error.to_string());
         }
     });
@@ -130,7 +135,7 @@ async fn begin(inner: &Arc<Inner>) -> Result<(), StartError> {
     Ok(())
 }
 
-async fn join(inner: &Arc<Inner>) -> Result<(), StartError> {
+async fn join(inner: &Arc<Inner>, invitation_wait: Duration) -> Result<(), StartError> {
     let waiting = |text: &str| {
         tracing::info!("{text}");
         inner.phase.send_replace(Phase::Waiting(text.to_owned()));
@@ -141,6 +146,7 @@ async fn join(inner: &Arc<Inner>) -> Result<(), StartError> {
             &inner.bootstrap_state,
             &inner.transport,
             inner.config.seeds.len(),
+            Instant::now() + invitation_wait,
             waiting,
         ))
         .await;

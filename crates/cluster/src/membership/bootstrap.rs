@@ -19,6 +19,9 @@
 //! A node that crashes before storing the record has promised nothing, and queries the seeds again. One that crashes
 //! afterwards resumes as a member, and the others get the record from any node that has it. An initial member that loses
 //! its disk gets a new id, and joins as a new node.
+//!
+//! Seeds that have all lost their disks cannot tell that from a first start. The surviving members therefore *invite* them,
+//! and a node that has a recent invitation joins instead of bootstrapping. An invitation that comes too late has no effect.
 
 pub(crate) mod agree;
 mod discover;
@@ -38,10 +41,10 @@ use leasehold_wire::peer::{
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::data::{DataDir, on_blocking_thread};
-use crate::peers::calls::{BOOTSTRAP, DISCOVER, JOIN, RESERVE_FOR_BOOTSTRAP};
+use crate::peers::calls::{BOOTSTRAP, DISCOVER, INVITE, JOIN, RESERVE_FOR_BOOTSTRAP};
 use crate::peers::resolve;
 use agree::{SeedResponse, Step};
 use discover::Discovered;
@@ -57,6 +60,10 @@ const RESERVED_FOR: Duration = Duration::from_secs(10);
 /// Without an expected size, fewer nodes than this behind one name wait [`MORE_NODES_WAIT`] for others to appear.
 const USUAL_NODES_MIN: usize = 3;
 const MORE_NODES_WAIT: Duration = Duration::from_secs(15);
+/// How long a sole seed waits for an invitation before it bootstraps. Members send it several in this time.
+pub(crate) const INVITATION_WAIT: Duration = Duration::from_secs(1);
+/// An invitation expires, so that seeds can form a new cluster once the old one has stopped.
+const INVITED_FOR: Duration = Duration::from_secs(10);
 
 /// This node's bootstrap state, from which it answers discovery requests.
 #[derive(Debug)]
@@ -75,6 +82,8 @@ struct State {
     cluster: Option<ClusterId>,
     /// Which node has reserved this one, and when.
     reserved: Option<(NodeId, Instant)>,
+    /// The peer address of a member that has invited this node, and when.
+    invited: Option<(Arc<str>, Instant)>,
 }
 
 /// How a node became a member.
@@ -96,8 +105,11 @@ impl BootstrapState {
     /// # Errors
     /// The metadata cannot be read.
     pub(crate) fn read(data: Arc<DataDir>, request: BootstrapStateRequest) -> Result<Self, MetaError> {
-        let state =
-            State { bootstrap_record: data.bootstrap_record()?, cluster: data.cluster()?, reserved: None };
+        let state = State {
+            bootstrap_record: data.bootstrap_record()?,
+            cluster: data.cluster()?,
+            ..State::default()
+        };
         Ok(Self { data, request, state: RwLock::new(state), accepted: Notify::new() })
     }
 
@@ -170,6 +182,22 @@ impl BootstrapState {
         is_free
     }
 
+    /// Records an invitation from a `member` that has this node's cluster name and seeds.
+    fn record_invitation(&self, member: BootstrapStateRequest, now: Instant) {
+        let mut state = self.state.write();
+        // The reason for waiting names the member, and is logged at each change.
+        let is_due = state.invited.as_ref().is_none_or(|(_, at)| now >= *at + INVITED_FOR / 2);
+        if is_due && member.cluster == self.request.cluster && self.request.seeds.is_subset(&member.seeds) {
+            state.invited = Some((member.record.peer_address, now));
+        }
+    }
+
+    /// The peer address of a member that has invited this node recently.
+    fn inviter(&self, now: Instant) -> Option<Arc<str>> {
+        let (address, at) = self.state.read().invited.clone()?;
+        (now < at + INVITED_FOR).then_some(address)
+    }
+
     /// Stores an offered record, unless this node belongs to an `Other` cluster or is not listed in it (`NotMe`).
     async fn handle_offer(
         &self,
@@ -207,6 +235,15 @@ pub(crate) fn serve(
         async move { local.ok_or(Refusal::NotServed)?.answer(call.payload) }
     });
     let weak: Weak<BootstrapState> = Arc::downgrade(local);
+    transport.register(INVITE, Access::Anyone, move |call: Incoming| {
+        let local = weak.upgrade();
+        async move {
+            let member = BootstrapStateRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
+            local.ok_or(Refusal::NotServed)?.record_invitation(member, Instant::now());
+            Ok::<_, Refusal>(Bytes::new())
+        }
+    });
+    let weak: Weak<BootstrapState> = Arc::downgrade(local);
     transport.register(BOOTSTRAP, Access::Anyone, move |call: Incoming| {
         let (local, fatal) = (weak.upgrade(), Arc::clone(&fatal));
         async move {
@@ -223,7 +260,7 @@ pub(crate) fn serve(
 }
 
 /// Queries the seeds until this node belongs to a cluster. Calls `waiting` whenever the reason for waiting changes. A new
-/// cluster needs `expected` nodes.
+/// cluster needs `expected` nodes, and is not bootstrapped before `earliest`.
 ///
 /// # Errors
 /// The metadata cannot be written, which is fatal.
@@ -231,6 +268,7 @@ pub(crate) async fn run(
     local: &Arc<BootstrapState>,
     transport: &Transport,
     expected: usize,
+    earliest: Instant,
     waiting: impl Fn(&str),
 ) -> Result<JoinOutcome, MetaError> {
     let mut pause = PAUSE_MIN;
@@ -245,11 +283,21 @@ pub(crate) async fn run(
         if !discovered.nodes.keys().eq(&nodes) {
             (nodes, stable_since) = (discovered.nodes.keys().copied().collect(), Instant::now());
         }
-        let text = match discovered.next(&local.request, expected) {
-            Step::Accept(bootstrap_record) => {
+        let now = Instant::now();
+        let text = match (discovered.next(&local.request, expected), local.inviter(now)) {
+            (Step::Accept(bootstrap_record), _) => {
                 return Ok(JoinOutcome::InitialMember(local.store_record_if_absent(bootstrap_record).await?));
             }
-            Step::Bootstrap(founders) => {
+            (Step::Bootstrap(_), Some(member)) => match join(local, transport, &member, None).await {
+                Ok(joined) => return Ok(joined),
+                Err(text) => format!("{text}; to form a new cluster instead, stop the nodes of that one"),
+            },
+            (Step::Bootstrap(_), None) if now < earliest => {
+                waiting("waiting for members of an existing cluster to contact this seed");
+                sleep_until(earliest).await;
+                continue;
+            }
+            (Step::Bootstrap(founders), None) => {
                 match reserve_nodes(&local.request, transport, &discovered, expected, stable_since.elapsed())
                     .await
                 {
@@ -259,11 +307,11 @@ pub(crate) async fn run(
                     Err(text) => text,
                 }
             }
-            Step::Join { seed, cluster } => match join(local, transport, &seed, cluster).await {
-                Ok(peers) => return Ok(JoinOutcome::Joined { cluster, peers }),
+            (Step::Join { seed, cluster }, _) => match join(local, transport, &seed, Some(cluster)).await {
+                Ok(joined) => return Ok(joined),
                 Err(text) => text,
             },
-            Step::Wait(text) => text,
+            (Step::Wait(text), _) => text,
         };
         if text == last_message {
             pause = pause.saturating_mul(2).min(PAUSE_MAX);
@@ -394,19 +442,21 @@ async fn bootstrap(
     Ok(bootstrap_record)
 }
 
-/// Sends a join request. Returns the peers, or the reason for waiting.
+/// Sends a join request to `seed`, which has to belong to the `expected` cluster, if any. The error is the reason for waiting.
 async fn join(
     local: &BootstrapState,
     transport: &Transport,
     seed: &str,
-    cluster: ClusterId,
-) -> Result<Vec<(NodeId, String)>, String> {
+    expected: Option<ClusterId>,
+) -> Result<JoinOutcome, String> {
     let request = JoinRequest { name: local.request.cluster.clone(), record: local.request.record.clone() };
     let answer = transport.call_address(seed, JOIN, request.encode(), JOIN_TIMEOUT).await;
     let waits = |why: &str| format!("waiting to join through {seed}: {why}");
     let (_, answer) = answer.map_err(|error| waits(describe(error)))?;
     match JoinReply::decode(answer).map_err(|_| waits("sent an invalid response"))? {
-        JoinReply::Welcome { cluster: welcome, peers } if welcome == cluster => Ok(peers),
+        JoinReply::Welcome { cluster, peers } if expected.is_none_or(|expected| expected == cluster) => {
+            Ok(JoinOutcome::Joined { cluster, peers })
+        }
         JoinReply::Welcome { .. } => Err(waits("it belongs to another cluster meanwhile")),
         JoinReply::Later(retry_reason) => Err(waits(&retry_reason)),
         JoinReply::Refused(why) => Err(format!("waiting to join, refused by {seed}: {why}")),

@@ -13,6 +13,9 @@ pub(crate) const BOOTSTRAP: Kind = Kind::app(2);
 pub(crate) const RESERVE_FOR_BOOTSTRAP: Kind = Kind::app(40);
 /// How long the receiver's stalls and disk syncs take: nanoseconds, as a little-endian `u64`.
 pub(crate) const DELAY: Kind = Kind::app(41);
+/// A member tells a seed to join its cluster rather than bootstrap one. The payload is its discovery request. Open to
+/// non-members.
+pub(crate) const INVITE: Kind = Kind::app(42);
 /// A join request. Open to non-members.
 pub(crate) const JOIN: Kind = Kind::app(3);
 /// A command for the control group.

@@ -148,6 +148,57 @@ async fn a_backup_fails_if_counters_may_have_moved_while_it_was_saved() {
     stop_all(&nodes).await;
 }
 
+/// Gives the only seed of three nodes an empty directory. The survivors no longer dial a node that `is_declared_dead`.
+async fn check_sole_seed_is_replaced(is_declared_dead: bool) {
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_and_joiner_setups(1, 2);
+    let mut nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+    let id = nodes[0].node();
+    let before = await_control_state(&nodes[0], "every shard has three replicas", |control| {
+        control.moves().is_empty() && control.map().shards.iter().all(|shard| shard.replicas.len() == 3)
+    })
+    .await;
+    until("the others have every quorum", async || {
+        let report = nodes[0].report(WITHOUT_STATE_HASHES).await.unwrap();
+        report.members.iter().all(|member| member.votes) && report.check_removal(id).is_ok()
+    })
+    .await;
+    nodes[0].0.kill().await;
+    if is_declared_dead {
+        run(&nodes[1], Command::SetStanding { node: id, standing: NodeState::Dead, by: "a test".into() })
+            .await;
+    }
+    setups[0].wipe_data();
+    nodes[0] = setups[0].start().await;
+    let after = await_control_state(&nodes[0], "it has a cluster", |_| true).await;
+    assert_eq!(after.cluster().unwrap().id, before.cluster().unwrap().id);
+    await_healthy(&nodes).await;
+    assert!(!nodes.iter().any(|node| node.has_alarm(Alarm::Split)));
+    stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sole_seed_with_an_empty_directory_joins_the_survivors() {
+    check_sole_seed_is_replaced(false).await;
+    check_sole_seed_is_replaced(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_seed_forms_a_new_cluster_only_after_a_survivor_without_a_quorum_stops() {
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_and_joiner_setups(1, 1);
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+    nodes[0].0.kill().await;
+    setups[0].wipe_data();
+    let seed = setups[0].start().await;
+    await_waiting_message(&seed, &format!("waiting to join through {}", setups[1].peer_address())).await;
+    nodes[1].shutdown().await;
+    until("it serves alone", async || seed.health().is_ok()).await;
+    seed.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_survivors_raise_an_alarm_when_their_only_seed_forms_a_second_cluster() {
     let _permit = limit_concurrent_clusters().await;
@@ -159,6 +210,8 @@ async fn the_survivors_raise_an_alarm_when_their_only_seed_forms_a_second_cluste
     }
     nodes[0].0.kill().await;
     setups[0].wipe_data();
+    // Under the same name it would join the survivors.
+    setups[0].config.name = "other".to_owned();
     nodes[0] = setups[0].start().await;
     let expected = format!("split: another cluster answers at the seed {},", setups[0].peer_address());
     for survivor in &nodes[1..] {
