@@ -17,6 +17,7 @@ use leasehold_control::{ClusterId, FeatureLevels};
 use leasehold_model::{NodeId, WallTime};
 use leasehold_wire::peer::BootstrapRecord;
 use parking_lot::Mutex;
+use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::error::StartError;
 
@@ -32,6 +33,10 @@ const BOOT_COUNTER_STEP: u64 = 60_000;
 /// The subdirectory that holds the replicas.
 pub(crate) const GROUPS_DIR: &str = "groups";
 pub(crate) const RESTORE_MARKER_FILE: &str = "restore.unfinished";
+/// Holds disk space for the next start, because even opening the metadata writes to it.
+const RESERVE_FILE: &str = "start.reserve";
+/// The metadata store grows in steps of 512 KiB. A start on a full disk that needs more than this fails.
+const RESERVE_BYTES: u64 = 2 << 20;
 
 const NODE_ID_KEY: &str = "node/candidate";
 const BOOT_COUNTER_KEY: &str = "node/boot";
@@ -76,6 +81,8 @@ impl DataDir {
         if path.join(RESTORE_MARKER_FILE).exists() {
             return Err(StartError::Unfinished { path: path.to_owned() });
         }
+        // It may be absent. If the space is needed and stays taken, the next write reports that.
+        let _ = fs::remove_file(path.join(RESERVE_FILE));
         let meta = Meta::open(&path.join("meta"))?;
         check_level(&meta, levels)?;
         let node = load_or_create_node_id(&meta)?;
@@ -128,7 +135,24 @@ impl DataDir {
         if !had_log && has_segment(&path)? {
             self.with_meta(|meta| meta.put(LOG_CREATED_KEY, &[]))?;
         }
+        if !*log.full().borrow() {
+            self.reserve_for_next_start();
+        }
         Ok(log)
+    }
+
+    /// Takes the disk space that [`Self::open`] releases, if twice that much is free.
+    pub(crate) fn reserve_for_next_start(&self) {
+        let path = self.path.join(RESERVE_FILE);
+        let reserved = fs::File::create(&path).and_then(|file| {
+            // The reserve must not take the last space that the running node has.
+            fallocate(&file, FallocateFlags::empty(), 0, 2 * RESERVE_BYTES)?;
+            file.set_len(RESERVE_BYTES)
+        });
+        if let Err(error) = reserved {
+            tracing::debug!(%error, "no disk space is reserved for the next start");
+            let _ = fs::remove_file(path);
+        }
     }
 
     /// The cluster that this directory belongs to.
@@ -199,6 +223,14 @@ impl DataDir {
             text.push_str(&line);
         }
         self.with_meta(|meta| meta.put(PEERS_KEY, text.as_bytes()))
+    }
+
+    /// The highest feature level that this node has seen its cluster run at.
+    ///
+    /// # Errors
+    /// When the metadata can't be read.
+    pub(crate) fn level(&self) -> Result<Option<u64>, MetaError> {
+        self.with_meta(|meta| read_number(meta, FEATURE_LEVEL_KEY))
     }
 
     /// Stores the cluster's feature level, so that a binary that is too old exits before it opens the log or votes.

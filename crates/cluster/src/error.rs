@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use leasehold_consensus::disk::LockError;
 use leasehold_consensus::log::OpenError;
@@ -83,4 +83,36 @@ pub enum StartError {
         /// The I/O error.
         source: io::Error,
     },
+}
+
+impl StartError {
+    /// Adds the directory and the fix, if the cause is that `data` has no space left.
+    pub(crate) fn explain_full_disk(self, data: &Path) -> Self {
+        let cause = match &self {
+            Self::Meta(error) => error.io_error(),
+            Self::Data { source: LockError::Io { source, .. }, .. } | Self::Log(OpenError::Io(source)) => {
+                Some(source)
+            }
+            Self::Data { .. }
+            | Self::Log(_)
+            | Self::LogGone { .. }
+            | Self::Level { .. }
+            | Self::Unfinished { .. }
+            | Self::Bind { .. }
+            | Self::Setting { .. }
+            | Self::Replica(_)
+            | Self::System { .. } => None,
+        };
+        if !matches!(
+            cause.map(io::Error::kind),
+            Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        ) {
+            return self;
+        }
+        let fix = format!(
+            "free at least 32 MiB for the data directory {}, without deleting its files, and start the node again ({self})",
+            data.display()
+        );
+        Self::System { what: "the disk is full", source: io::Error::new(io::ErrorKind::StorageFull, fix) }
+    }
 }

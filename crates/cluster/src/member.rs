@@ -184,6 +184,15 @@ impl Cluster {
         self.0.data.node()
     }
 
+    /// The secret that counter keys are hashed with, known even without the control state. `None` unless this node is an initial
+    /// member, and has seen the cluster run at the highest feature level that it supports.
+    #[must_use]
+    pub fn stored_secret(&self) -> Option<[u8; 16]> {
+        let bootstrap_record = self.0.bootstrap_state.bootstrap_record_of_joined_cluster()?;
+        let level = self.0.data.level().ok().flatten()?;
+        (level == u64::from(self.0.config.levels.max)).then_some(bootstrap_record.cluster.secret)
+    }
+
     /// The node's bound and advertised addresses.
     #[must_use]
     pub fn addresses(&self) -> Addresses {

@@ -84,6 +84,14 @@ pub enum MetaError {
     Io(#[from] io::Error),
 }
 
+impl MetaError {
+    /// The I/O error behind this one, if any.
+    #[must_use]
+    pub fn io_error(&self) -> Option<&io::Error> {
+        if let Self::Store(sled::Error::Io(error)) | Self::Io(error) = self { Some(error) } else { None }
+    }
+}
+
 impl Meta {
     /// Opens or creates the store in a dedicated directory. The caller must hold the data directory's
     /// [lock](crate::disk::DirLock).
@@ -214,7 +222,7 @@ impl Meta {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.db.flush().map_err(io::Error::other)?;
+        self.db.flush()?;
         sync_tree(&self.dir)
     }
 }

@@ -73,8 +73,8 @@ struct Ports {
 }
 
 impl Node {
-    /// Reads the rules, binds the ports and serves. A standalone node is ready on return. A cluster node becomes ready when
-    /// the cluster has formed and its rules are known.
+    /// Reads the rules, binds the ports and serves. A standalone node is ready on return, unless its disk is full. A cluster
+    /// node becomes ready when the cluster has formed and its rules are known.
     ///
     /// # Errors
     /// [`StartError`] names the field or file to fix.

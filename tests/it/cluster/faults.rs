@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
+use leasehold_tests::binary::leasehold;
 use leasehold_tests::clock::{Deadline, Timeline};
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::disk::{damage, newest_segment};
 use leasehold_tests::load::{Load, Outcome, Recording};
 use leasehold_tests::machine::Permit;
-use leasehold_tests::{Process, SmallDisk, require};
+use leasehold_tests::{Process, SmallDisk, TestNode, own_port, require};
+use serde_json::json;
 
 use super::{
     LOAD_MAX, QUOTA, RULES, SETTLES_WITHIN, assert_replicas_become_equal, quota_load, remaining,
@@ -130,6 +132,52 @@ async fn a_node_with_a_full_disk_becomes_unready_and_recovers_without_data_loss(
     assert_nothing_lost(&recording, remaining(&cluster, full, "quota", "a").await);
     assert_nothing_lost(&served, remaining(&cluster, full, "quota", "b").await);
     assert_replicas_become_equal(&cluster).await;
+}
+
+async fn check_status(node: &TestNode, rule: &str) -> u16 {
+    let body = json!({ "domain": "shop", "attributes": { rule: "a" } });
+    node.http().post("/v1/check", &body).await.status.as_u16()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standalone_node_that_restarts_on_a_full_disk_answers_by_failure_mode() {
+    let rules = "
+domain: shop
+limits:
+  - { name: open, per: [open], limit: 1/8760h, on_unavailable: allow }
+  - { name: closed, per: [closed], limit: 1/8760h, on_unavailable: deny }
+";
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let Ok(disk) = SmallDisk::mount(&data, SMALL_DISK_MEBIBYTES) else {
+        return require::missing("mount");
+    };
+    let mut node = TestNode::start_with(own_port(), rules, &format!("data: '{}'\n", data.display()));
+    assert_eq!([check_status(&node, "open").await, check_status(&node, "closed").await], [200, 200]);
+    node.process.kill();
+    disk.fill();
+
+    let mut restart = Command::new(leasehold());
+    restart.args(["node", "--config"]).arg(node.folder().join("node.yaml"));
+    node.process = Process::spawn("node", &mut restart);
+    node.process.wait_for_port(node.clients, SETTLES_WITHIN);
+    let readiness = node.http().get("/readyz").await;
+    assert!(readiness.status == 503 && readiness.text().contains("the disk is full"), "{}", readiness.text());
+    assert_eq!([check_status(&node, "open").await, check_status(&node, "closed").await], [200, 503]);
+
+    disk.empty();
+    node.process.wait_until_ready(node.clients, SETTLES_WITHIN);
+    // The counters have the same keys as before. A circuit breaker may answer for a moment longer.
+    let deadline = Deadline::after(SETTLES_WITHIN);
+    loop {
+        match check_status(&node, "closed").await {
+            503 if !deadline.passed() => tokio::time::sleep(Duration::from_millis(50)).await,
+            status => {
+                assert_eq!(status, 429);
+                return;
+            }
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -37,7 +37,8 @@ fn a_member_of_the_group_keeps_the_group_and_mode() {
     assert!(install.unwrap().success());
     chown(folder.path(), Some(member), None).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-    let output = Command::new(binary).args(add_key(&path).get_args()).uid(member).gid(group).output().unwrap();
+    let output =
+        Command::new(binary).args(add_key(&path).get_args()).uid(member).gid(group).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let found = fs::metadata(&path).unwrap();
     assert_eq!((found.uid(), found.gid(), found.mode() & 0o777), (member, group, 0o640));

@@ -261,6 +261,9 @@ async fn watch_disk_full(inner: Arc<Inner>) {
             }
         } else {
             tracing::info!("there is room for the log again: the node is back in service");
+            // A start on a full disk has released the reserve.
+            let data = Arc::clone(&inner.data);
+            let _ = leasehold_task::spawn_blocking(move || data.reserve_for_next_start()).await;
         }
     }
 }

@@ -199,7 +199,9 @@ async fn open(
         Ok((Arc::new(data), log))
     });
     let what = "opening the data directory";
-    opened.await.map_err(|error| StartError::System { what, source: io::Error::other(error) })?
+    let opened =
+        opened.await.map_err(|error| StartError::System { what, source: io::Error::other(error) })?;
+    opened.map_err(|error: StartError| error.explain_full_disk(&config.data))
 }
 
 struct Ports {

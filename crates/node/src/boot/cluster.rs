@@ -209,6 +209,12 @@ impl From<ClusterStartError> for StartError {
             ClusterStartError::Setting { field, message } => {
                 Self::Setting { field: full_path(field), message }
             }
+            // This is not about joining, and a standalone node gets it too.
+            ClusterStartError::System { what, source }
+                if source.kind() == std::io::ErrorKind::StorageFull =>
+            {
+                Self::System { what, source }
+            }
             // The rest keep their own messages, such as for unreadable metadata (`Meta`), an unsupported
             // feature `Level` or an `Unfinished` restore.
             other @ (ClusterStartError::Data { .. }

@@ -1,6 +1,7 @@
 //! A standalone node with `data:`. Its counters live in a private cluster of one node and one shard, so they have a
 //! cluster's log, snapshots and crash recovery. Its rules stay in their files.
 
+use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +31,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// How long raising the feature level may take before it is tried again.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Opens the data directory and waits until its counters can be used. Returns them with the stored key secret.
+/// Opens the data directory and waits until its counters can be used, unless the disk is full. Returns them with the
+/// stored key secret.
 pub(crate) async fn open(
     config: &Config,
     data: &Path,
@@ -95,6 +97,12 @@ pub(crate) async fn open(
 
 /// The error says what the store is waiting for.
 async fn recovered(store: &Cluster) -> Result<KeySecret, String> {
+    // As on a running node, failure modes answer until there is room. Creating or upgrading the store has to wait for that.
+    if store.gauges().log_full
+        && let Some(secret) = store.stored_secret()
+    {
+        return Ok(KeySecret::new(secret));
+    }
     store.health()?;
     let control = match store.phase().borrow().clone() {
         Phase::Member(control) => control,
@@ -122,8 +130,21 @@ pub(crate) fn core(
         config.key_secret_file.as_deref().map_or(Ok(stored_secret), |path| load_key_secret(Some(path)))?;
     let metrics = Arc::new(Metrics::for_cluster(store.clone(), None));
     let domain = config.authorize.domain.clone();
-    let rules =
-        Arc::new(FileRules::load_with_data_dir(source, secret, Arc::clone(&metrics), domain, Some(data))?);
+    let is_full = store.gauges().log_full;
+    let loaded = FileRules::load_with_data_dir(source, secret, Arc::clone(&metrics), domain, Some(data));
+    let rules = Arc::new(loaded.map_err(|error| match StartError::from(error) {
+        // Loading stores the version of the rules. A service manager does not restart a node after a mistake in them.
+        StartError::Rules(errors)
+            if is_full && errors.iter().any(|e| Path::new(&e.file).starts_with(data)) =>
+        {
+            let fix = format!("free at least 32 MiB for the data directory {}", data.display());
+            StartError::System {
+                what: "the disk is full",
+                source: io::Error::new(io::ErrorKind::StorageFull, fix),
+            }
+        }
+        other => other,
+    })?);
     let authority = ClusterAuthority::new(store, Duration::from_millis(config.intake.request_timeout_ms));
     let (rule_store, top_keys) =
         (RuleStore::Files(Arc::clone(&rules)), TopKeys::new(config.admin.show_key_values));

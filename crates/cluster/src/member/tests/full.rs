@@ -11,7 +11,8 @@ use leasehold_model::ShardId;
 use tokio::time::Instant;
 
 use super::support::{
-    await_control_state, await_healthy, limit_concurrent_clusters, seed_setups, start_all, stop_all, until,
+    NodeSetup, await_control_state, await_healthy, limit_concurrent_clusters, seed_setups, start_all,
+    stop_all, until,
 };
 use crate::Cluster;
 
@@ -102,7 +103,7 @@ async fn a_node_whose_disk_is_full_leaves_service_and_leads_again_when_there_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_starts_with_a_full_disk_says_so() {
+async fn a_node_that_restarts_on_a_full_disk_says_so_and_recovers_when_there_is_room() {
     let _permit = limit_concurrent_clusters().await;
     let setups = seed_setups(3);
     let Some(disk) = SmallDisk::mount(&setups[2].config.data) else { return };
@@ -110,12 +111,38 @@ async fn a_node_that_starts_with_a_full_disk_says_so() {
     await_healthy(&nodes).await;
     stop_all(&nodes).await;
     drop(nodes);
-    disk.fill();
-    // Enough for the metadata, but not for a new log segment.
-    let ballast = File::options().write(true).open(disk.ballast()).unwrap();
-    ballast.set_len(ballast.metadata().unwrap().len() - (2 << 20)).unwrap();
-    let alone = setups[2].start().await;
-    let is_full = async || alone.health().is_err_and(|why| why.starts_with("the disk is full"));
+    for _outage in 0..2 {
+        disk.fill();
+        stop_all(&[start_on_full_disk(&setups[2]).await]).await;
+        let alone = start_on_full_disk(&setups[2]).await;
+        std::fs::remove_file(disk.ballast()).unwrap();
+        let nodes = [start_all(&setups[..2]).await, vec![alone]].concat();
+        await_healthy(&nodes).await;
+        stop_all(&nodes).await;
+    }
+    assert_eq!(setups[2].fatal_error(), None);
+}
+
+async fn start_on_full_disk(setup: &NodeSetup) -> Cluster {
+    let node = setup.start().await;
+    let is_full = async || node.health().is_err_and(|why| why.starts_with("the disk is full"));
     until("it names the disk", is_full).await;
-    stop_all(&[alone]).await;
+    node
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_start_on_a_full_disk_names_the_directory_and_the_fix() {
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(1);
+    let Some(disk) = SmallDisk::mount(&setups[0].config.data) else { return };
+    disk.fill();
+    let refused = setups[0].try_start().await.unwrap_err().to_string();
+    let data = setups[0].config.data.display().to_string();
+    for part in ["the disk is full", data.as_str(), "free at least"] {
+        assert!(refused.contains(part), "no {part:?} in {refused}");
+    }
+    std::fs::remove_file(disk.ballast()).unwrap();
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+    stop_all(&nodes).await;
 }
