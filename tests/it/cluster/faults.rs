@@ -134,6 +134,34 @@ async fn a_node_with_a_full_disk_becomes_unready_and_recovers_without_data_loss(
     assert_replicas_become_equal(&cluster).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopping_a_node_with_a_full_disk_reports_no_failed_replica() {
+    let mut cluster = TestCluster::prepare(Plan::of_three(RULES)).await;
+    let full = 2;
+    let Ok(disk) = SmallDisk::mount(&cluster.data(full), SMALL_DISK_MEBIBYTES) else {
+        return require::missing("mount");
+    };
+    for node in 0..3 {
+        cluster.restart(node);
+    }
+    cluster.wait_until_all_ready().await;
+    cluster.stop(full).await;
+    disk.fill();
+    cluster.restart(full);
+    cluster.wait_until_unready(full, "the disk is full", SETTLES_WITHIN).await;
+    cluster.wait_until_ready(0).await;
+    change_rules(&cluster, 0).await;
+    let deadline = Deadline::after(SETTLES_WITHIN);
+    while !cluster.printed(full).contains("the group waits for space") {
+        assert!(!deadline.passed(), "no write waits:\n{}", cluster.printed(full));
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+
+    let status = cluster.stop(full).await;
+    let printed = cluster.printed(full);
+    assert!(status.success() && !printed.contains("can't go on"), "{status}: {printed}");
+}
+
 async fn check_status(node: &TestNode, rule: &str) -> u16 {
     let body = json!({ "domain": "shop", "attributes": { rule: "a" } });
     node.http().post("/v1/check", &body).await.status.as_u16()

@@ -112,6 +112,11 @@ impl Log {
         self.0.full.clone()
     }
 
+    /// Whether [`Self::close`] was called.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.capacity.is_closed()
+    }
+
     pub(crate) fn is_cpu_scarce(&self) -> bool {
         self.0.overlap.is_cpu_scarce()
     }

@@ -470,7 +470,12 @@ impl Inner {
                 inner.wake_driver.notify_one();
             };
             if let Err(reason) = group.watch(on_change).await {
-                tracing::error!(group = id.0, reason, "the replica can't go on");
+                // A node that stops on a full disk closes the log first, to end the writes that wait for space.
+                if inner.log.is_closed() {
+                    tracing::debug!(group = id.0, reason, "the replica stopped with the log");
+                } else {
+                    tracing::error!(group = id.0, reason, "the replica can't go on");
+                }
                 (inner.config.on_fatal)(id, &reason);
             }
         });
