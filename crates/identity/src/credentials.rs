@@ -4,14 +4,16 @@
 //! reject changes nothing. Open connections keep their credentials.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, InconsistentKeys, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -66,6 +68,15 @@ pub struct Credentials {
     /// The callback for failed handshakes.
     pub(crate) observer: Arc<OnceLock<FailureCallback>>,
     pub(crate) roles: Arc<RoleMap>,
+    /// Whether [`Self::mark_as_server`] was called.
+    is_server: Arc<AtomicBool>,
+}
+
+/// What a certificate authenticates.
+#[derive(Clone, Copy)]
+enum Purpose {
+    Client,
+    Server,
 }
 
 /// The active TLS configuration.
@@ -116,12 +127,19 @@ impl Credentials {
             loaded: Arc::new(ArcSwap::from_pointee(load(pem, &roles)?)),
             observer: Arc::default(),
             roles,
+            is_server: Arc::default(),
         })
     }
 
     /// Calls `observer` for every incoming handshake that fails, on all clones. Only the first observer is kept.
     pub fn on_failed_handshake(&self, observer: impl Fn(&HandshakeFailure<'_>) + Send + Sync + 'static) {
         self.observer.get_or_init(|| Box::new(observer));
+    }
+
+    /// Declares that a listener presents this certificate, so [`Self::replace`] refuses one that is for clients only. A node's
+    /// credentials always count as a server's.
+    pub fn mark_as_server(&self) {
+        self.is_server.store(true, Ordering::Relaxed);
     }
 
     /// Replaces the credentials. `now` is in seconds since the Unix epoch.
@@ -136,11 +154,15 @@ impl Credentials {
             let message = "it is of another role or cluster, which takes a restart".to_owned();
             return Err(PemError { part: Part::Certificate, message });
         }
-        // If the old certificate never verified against these CAs, this process's clients trust a different CA, so the
-        // new one need not verify either.
+        let is_server =
+            self.is_server.load(Ordering::Relaxed) || old.is_some_and(|name| name.role == Role::Node);
+        // If the old certificate never verified for a purpose, this process does not need it, or its peers trust a different
+        // CA. The new one then need not verify either.
         let before_expiry = self.not_after().map_or(now, |end| end.min(now));
-        if self.loaded.load().verify_own(before_expiry).is_ok() {
-            next.verify_own(now)?;
+        for (purpose, is_needed) in [(Purpose::Client, true), (Purpose::Server, is_server)] {
+            if is_needed && self.loaded.load().verify_own(purpose, before_expiry).is_ok() {
+                next.verify_own(purpose, now)?;
+            }
         }
         self.loaded.store(Arc::new(next));
         Ok(())
@@ -177,18 +199,36 @@ impl Credentials {
 }
 
 impl Loaded {
-    /// Checks that a listener with the same CAs would accept this certificate at `now`.
-    fn verify_own(&self, now: u64) -> Result<(), PemError> {
+    /// Checks that a peer with the same CAs would accept this certificate for `purpose` at `now`.
+    fn verify_own(&self, purpose: Purpose, now: u64) -> Result<(), PemError> {
         let Some((own, intermediates)) = self.own.as_ref().and_then(|own| own.chain.split_first()) else {
             return Ok(());
         };
         let provider = Arc::new(ring::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider);
-        let verifier = verifier.build().map_err(|error| pem_error(Part::Ca, &error))?;
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
-        verifier.verify_client_cert(own, intermediates, now).map(drop).map_err(|error| PemError {
+        let (side, result) = match purpose {
+            Purpose::Client => {
+                let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider);
+                let verifier = verifier.build().map_err(|error| pem_error(Part::Ca, &error))?;
+                ("client", verifier.verify_client_cert(own, intermediates, now).map(drop))
+            }
+            Purpose::Server => {
+                let algorithms = provider.signature_verification_algorithms.all;
+                let result = ParsedCertificate::try_from(own).and_then(|parsed| {
+                    verify_server_cert_signed_by_trust_anchor(
+                        &parsed,
+                        &self.roots,
+                        intermediates,
+                        now,
+                        algorithms,
+                    )
+                });
+                ("server", result)
+            }
+        };
+        result.map_err(|error| PemError {
             part: Part::Certificate,
-            message: format!("others would refuse it ({error}); it must be valid now, and of a trusted CA"),
+            message: format!("others would refuse it ({error}); it must be valid now, of a trusted CA, and allow {side} authentication"),
         })
     }
 }

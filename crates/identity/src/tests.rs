@@ -1,8 +1,9 @@
 //! Handshakes over a pipe in memory, with certificates made on the spot.
 
 use std::io;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::pem::parse_x509_pem;
@@ -167,7 +168,7 @@ async fn each_failed_handshake_is_reported_once_with_its_cause() {
     {
         let (mut client_end, server_end) = duplex(1024);
         client_end.write_all(sent.as_bytes()).await.unwrap();
-        let timeout = std::time::Duration::from_secs(5);
+        let timeout = Duration::from_secs(5);
         drop(tokio::time::timeout(timeout, node.accept(ListenerKind::Clients, server_end)).await);
         assert_eq!(reported(), [expected]);
     }
@@ -243,6 +244,52 @@ async fn bad_credentials_replace_nothing() {
         handshake((&edge, Callee::Node), (&node, ListenerKind::Clients)).await,
         Ok(PeerCertificate::Name(_))
     ));
+}
+
+/// A certificate for one purpose only, which expires in a day.
+fn issued_only_for(purpose: ExtendedKeyUsagePurpose, ca: &Issued, uri: &str) -> Pem {
+    let ca_key = rcgen::KeyPair::from_pem(&ca.key).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(&ca.certificate, ca_key).unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.subject_alt_names.push(rcgen::SanType::URI(uri.try_into().unwrap()));
+    params.extended_key_usages.push(purpose);
+    params.not_after = (UNIX_EPOCH + Duration::from_secs(now() + 86_400)).into();
+    let key = rcgen::KeyPair::generate().unwrap();
+    let certificate = params.signed_by(&key, &issuer).unwrap().pem();
+    pem(ca, Issued { certificate, key: key.serialize_pem() })
+}
+
+#[tokio::test]
+async fn a_node_keeps_its_certificate_if_the_new_one_lacks_a_purpose() {
+    let ca = make_ca();
+    let node = credentials_for(&ca, NODE);
+    for (purpose, missing) in [(ClientAuth, "server authentication"), (ServerAuth, "client authentication")] {
+        let refused = node.replace(&issued_only_for(purpose, &ca, NODE), now()).unwrap_err();
+        assert!(refused.message.contains(missing), "{refused}");
+    }
+    assert!(handshake((&node, Callee::Peer), (&node, ListenerKind::Peers)).await.is_ok());
+}
+
+#[test]
+fn a_certificate_for_one_purpose_is_renewed_only_by_a_valid_one() {
+    let ca = make_ca();
+    for (purpose, other, uri) in [(ServerAuth, ClientAuth, NODE), (ClientAuth, ServerAuth, EDGE)] {
+        let credentials = Credentials::new(&issued_only_for(purpose.clone(), &ca, uri)).unwrap();
+        let renewed = issued_only_for(purpose, &ca, uri);
+        assert!(credentials.replace(&issued_only_for(other, &ca, uri), now()).is_err(), "{uri}");
+        assert!(credentials.replace(&renewed, now() + 2 * 86_400).is_err(), "{uri}");
+        credentials.replace(&renewed, now()).unwrap();
+    }
+}
+
+#[test]
+fn a_sidecar_needs_server_authentication_only_if_it_serves_tls() {
+    let ca = make_ca();
+    let client_only = issued_only_for(ClientAuth, &ca, EDGE);
+    credentials_for(&ca, EDGE).replace(&client_only, now()).unwrap();
+    let serving = credentials_for(&ca, EDGE);
+    serving.mark_as_server();
+    assert!(serving.replace(&client_only, now()).is_err());
 }
 
 #[test]

@@ -108,7 +108,9 @@ impl Security {
     }
 
     fn tls_for(&self, listener: ListenerKind, plaintext: bool) -> Option<(Credentials, ListenerKind)> {
-        self.credentials.clone().filter(|_| !plaintext).map(|credentials| (credentials, listener))
+        let credentials = self.credentials.clone().filter(|_| !plaintext)?;
+        credentials.mark_as_server();
+        Some((credentials, listener))
     }
 
     /// Warns if a non-loopback listener has no TLS. `field` is its configuration field.
