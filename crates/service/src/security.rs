@@ -149,22 +149,27 @@ impl TlsConfig {
 fn read_pem(tls: &TlsConfig) -> Result<Pem, FileError> {
     let read = |part| {
         let (field, path) = tls.field_and_path(part);
-        read_file(field, path, PEM_BYTES_MAX)
+        read_file(field, path, PEM_BYTES_MAX, "it is empty")
     };
     Ok(Pem { ca: read(Part::Ca)?, certificate: read(Part::Certificate)?, key: read(Part::Key)? })
 }
 
-fn read_file(field: &'static str, path: &Path, bytes_max: usize) -> Result<String, FileError> {
+fn read_file(
+    field: &'static str,
+    path: &Path,
+    bytes_max: usize,
+    if_empty: &str,
+) -> Result<String, FileError> {
     let wrong = |message: String| FileError { field, path: path.to_owned(), message };
     let text = read_text(path, bytes_max).map_err(|error| wrong(error.to_string()))?;
-    // An empty key file would otherwise be silently treated as no key.
-    if text.trim().is_empty() { Err(wrong("it is empty".to_owned())) } else { Ok(text) }
+    // A failed or unfinished write leaves an empty file, which must not count as having no key.
+    if text.trim().is_empty() { Err(wrong(if_empty.to_owned())) } else { Ok(text) }
 }
 
 /// Reads the API key file, and returns its text and the keys.
 fn api_keys(path: &Path) -> Result<(String, ApiKeys), FileError> {
     const FIELD: &str = "access.api_keys";
-    let text = read_file(FIELD, path, KEYS_BYTES_MAX)?;
+    let text = read_file(FIELD, path, KEYS_BYTES_MAX, "it is empty; to accept no key, write `keys: []`")?;
     let wrong = |message: String| FileError { field: FIELD, path: path.to_owned(), message };
     let records = key_records(&path.display().to_string(), &text).map_err(wrong)?;
     let keys = ApiKeys::new(&records).map_err(|error| wrong(error.to_string()))?;

@@ -38,7 +38,7 @@ pub fn role_map() -> Result<RoleMap, FileError> {
     let Some(path) = std::env::var_os(VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from) else {
         return Ok(RoleMap::default());
     };
-    from_yaml(&read_file(VARIABLE, &path, CONFIG_BYTES_MAX)?).map_err(|message| FileError {
+    from_yaml(&read_file(VARIABLE, &path, CONFIG_BYTES_MAX, "it is empty")?).map_err(|message| FileError {
         field: VARIABLE,
         path,
         message,

@@ -155,6 +155,16 @@ fn a_key_file_may_list_no_keys() {
     }
 }
 
+#[test]
+fn the_error_for_an_empty_key_file_says_how_to_list_no_keys() {
+    let folder = Folder::new();
+    for text in ["", "\n"] {
+        folder.write("keys.yaml", text);
+        let error = Security::load(None, &folder.keys()).unwrap_err();
+        assert!(error.message.contains("empty") && error.message.contains("keys: []"), "{error}");
+    }
+}
+
 #[tokio::test]
 async fn a_key_removed_from_the_file_is_rejected() {
     let folder = Folder::new();
