@@ -85,6 +85,34 @@ fn a_retry_after_rules_were_added_removed_or_moved_gets_the_first_answer() {
 }
 
 #[test]
+fn a_retry_gets_the_first_answer_after_its_own_override_and_many_of_others() {
+    // The override takes a counter from the request, or gives it one.
+    for (limit, overridden) in [("limit: 100/day", "unlimited"), ("limit: unlimited", "50/day")] {
+        for earlier_changes in [0, 30, 115, 300] {
+            simulate(async {
+                let world = World::new(1, 1, &rules(&[limit, "limit: 100/day, algorithm: fixed_window"]));
+                let override_others = async |changes: u32| {
+                    for change in 0..changes {
+                        world.set_override("other", &format!("{}/day", change + 1));
+                        pause(500).await;
+                    }
+                };
+                let call = Call { id: Some(1), ..Call::check("a", 7) };
+                override_others(earlier_changes).await;
+                let first = attempt(&call, false, &world.processes[0]).await;
+                world.set_override("a", overridden);
+                override_others(40).await;
+
+                let second = attempt(&call, false, &world.processes[0]).await;
+
+                assert!(first.is_ok(), "{first:?}");
+                assert_eq!(first, second, "{overridden} after {earlier_changes} changes");
+            });
+        }
+    }
+}
+
+#[test]
 fn a_retry_in_another_region_is_charged_once_after_the_rules_have_changed() {
     sweep(150, async |mut rng| {
         let mut rules: Rules = vec![(0, "limit: 100/day, algorithm: fixed_window".into())];

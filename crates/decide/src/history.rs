@@ -13,8 +13,11 @@ use crate::Active;
 
 /// The default retry window.
 const KEPT_FOR: Duration = Duration::from_secs(60);
-/// A set can take many megabytes.
-const REPLACED_MAX: usize = 4;
+/// The newest sets, which are the last to be thinned out.
+const RECENT: usize = 4;
+/// A set can take many megabytes. Two older sets cover a minute of overrides: one stands for the changes that are arriving,
+/// while the other expires.
+const REPLACED_MAX: usize = RECENT + 2;
 
 /// Each with the time until which it is kept, newest first.
 type Replaced<M> = VecDeque<(Instant, Arc<Active<M>>)>;
@@ -43,6 +46,7 @@ impl<M: Send + Sync + 'static> RuleHistory<M> {
     pub fn activate(&self, next: Arc<Active<M>>) -> Option<Arc<Active<M>>> {
         let mut replaced = self.replaced.lock();
         let old = self.active.swap(Some(next))?;
+        drop_expired(&mut replaced);
         replaced.push_front((Instant::now() + KEPT_FOR, Arc::clone(&old)));
         if replaced.len() > REPLACED_MAX {
             remove_least_useful(&mut replaced);
@@ -79,16 +83,26 @@ fn remove_least_useful<M>(replaced: &mut Replaced<M>) {
         })
     };
     let oldest = replaced.len() - 1;
-    if let Some(index) = (1..=oldest).rfind(|&index| has_files_in(index, &[index - 1])) {
-        // Each stored override makes a new set, but seldom changes a request's counters.
+    let is_inside_run =
+        |&index: &usize| has_files_in(index, &[index - 1]) && has_files_in(index, &[index + 1]);
+    if let Some(index) = (RECENT..oldest).chain((1..RECENT).rev()).find(is_inside_run) {
+        // Each stored override makes a new set. The two ends of such a run have a key's counters before and after its override.
+        merge_into_older(replaced, index);
+    } else if let Some(index) = (1..=oldest).rfind(|&index| has_files_in(index, &[index - 1])) {
+        // An override seldom changes a request's counters, so it matters less than a file.
         replaced.remove(index);
     } else if let Some(index) = (1..oldest).rfind(|&index| has_files_in(index, &[index - 1, index + 1])) {
-        // Applying a folder makes a set for each domain. The older neighbour must now last as long as this one.
-        replaced[index + 1].0 = replaced[index].0;
-        replaced.remove(index);
+        // Applying a folder makes a set for each domain.
+        merge_into_older(replaced, index);
     } else {
         replaced.pop_back();
     }
+}
+
+/// Removes a set, whose older neighbour must then last as long as it would have.
+fn merge_into_older<M>(replaced: &mut Replaced<M>, index: usize) {
+    replaced[index + 1].0 = replaced[index].0;
+    replaced.remove(index);
 }
 
 fn drop_expired<M>(replaced: &mut Replaced<M>) {
@@ -110,13 +124,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_four_sets_are_kept() {
+    fn the_last_four_sets_and_two_early_ones_are_kept() {
         let history = RuleHistory::default();
-        for version in 1..=7 {
+        for version in 1..=11 {
             history.activate(rules(version));
         }
         let versions: Vec<_> = history.replaced().iter().map(|rules| rules.book.version.0).collect();
-        assert_eq!(versions, [6, 5, 4, 3]);
+        assert_eq!(versions, [10, 9, 8, 7, 2, 1]);
     }
 
     /// Ten domains, of which the first `changed` have their new file.
