@@ -169,3 +169,30 @@ fn the_checks_that_it_delays_lock_no_legal_caller_out() {
         expect(!allowed.contains(&false), (text, process, start_ms, pause_ms, allowed))
     });
 }
+
+#[test]
+fn usage_on_the_shard_of_a_fast_lockout_rule_is_counted_and_locks_nobody_out() {
+    sweep(120, async |mut rng| {
+        let text = rules(&[
+            "limit: 500/day, algorithm: fixed_window, post_paid: true",
+            &format!("limit: 20/s, burst: {}, block_for: 10m, shard_with: r0", rng.pick(&[2, 3, 5])),
+        ]);
+        let (world, process) = (World::new(1, rng.below(u64::MAX), &text), rng.index(6));
+        let (start_ms, pause_ms) = (1_000 + rng.below(60), rng.pick(&[45, 90, 180]));
+        let check = async |nth: u64| {
+            pause(500 + 60 * nth).await;
+            let call = Call { hits: &[Hits::OfDescriptor], ..Call::check("a", 1).hurried() };
+            world.send(process, &call).await.is_allowed()
+        };
+        let handover = async {
+            pause(start_ms).await;
+            world.cluster.hand_over(Duration::from_millis(pause_ms)).await;
+        };
+
+        let (allowed, ()) = join(join_all((0..25).map(check)), handover).await;
+
+        pause(2_000).await;
+        let used = Call::check("a", 0).used(&world.processes[0]).await[0].0;
+        expect(used == 25 && !allowed.contains(&false), (text, process, start_ms, pause_ms, used, allowed))
+    });
+}

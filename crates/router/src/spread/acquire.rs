@@ -43,7 +43,7 @@ pub(super) struct MultiShardAcquire<'a, H> {
     router: &'a Router<H>,
     batch: &'a Batch,
     id_chosen_by: IdChosenBy,
-    /// The hash of the whole request, if the parts carry it.
+    /// The hash of the whole request, if the parts under its id carry it.
     digest: Option<u64>,
     /// In the order in which they are asked.
     parts: Vec<Part>,
@@ -78,6 +78,9 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             router.0.recent_refusals.lock().sort(&mut parts, router.host().now());
         }
         let digest = carries_digest.then(|| acquire.digest(&batch.limits));
+        // If only reports have kept a sidecar's id, the checks are this node's own to roll back.
+        let has_lost_id = parts.iter().any(|part| part.acquire.id.is_none());
+        let id_chosen_by = if has_lost_id { IdChosenBy::Node } else { id_chosen_by };
         Self {
             router,
             batch,
@@ -428,8 +431,9 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         self.parts_sent.fetch_add(1, Relaxed);
         let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
         acquire.remember_denial |= after_charges && self.id_chosen_by == IdChosenBy::Sidecar;
-        if self.digest.is_some() || marker == Operation::BindRefused {
-            acquire.append_digest(&mut limits, marker, self.digest.unwrap_or_default());
+        let digest = self.digest.filter(|_| acquire.id.is_some());
+        if digest.is_some() || marker == Operation::BindRefused {
+            acquire.append_digest(&mut limits, marker, digest.unwrap_or_default());
         }
         let settled = self.batch.settled.clone();
         self.router.shard_call(

@@ -142,9 +142,12 @@ pub(crate) fn only_shard(mut keys: impl Iterator<Item = Key>, shards: Shards) ->
 pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Shards) -> Vec<Part> {
     let mut parts = Vec::<Part>::with_capacity(acquire.demands.len());
     let counters = acquire.demands.len() - usize::from(acquire.is_part(limits));
-    // Under a shared id, a shard can have only one part.
-    let keys_apart = if acquire.id.is_none() { keys_sent_apart(limits, acquire) } else { Vec::new() };
-    let (is_apart, is_mixed) = (|key| keys_apart.contains(&key), late::is_mixed(limits, acquire));
+    let (mut keys_apart, is_mixed) = (keys_sent_apart(limits, acquire), late::is_mixed(limits, acquire));
+    // A shard can have only one part under the request's id.
+    if acquire.id.is_some() && (is_mixed || !only_reports_keep_id(limits, acquire, &keys_apart, shards)) {
+        keys_apart.clear();
+    }
+    let is_apart = |key| keys_apart.contains(&key);
     // Two parts of one shard cannot overlap their commits, which a short timeout needs.
     let takes_turns = acquire.id.is_none()
         && limits.iter().all(|spec| spec.limit.when_late() == WhenLate::Unspecified)
@@ -163,7 +166,8 @@ pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Sha
         let existing =
             related.or_else(|| candidates.find(|(_, part)| may_share(part))).map(|(index, _)| index);
         let index = existing.unwrap_or_else(|| {
-            let acquire = Acquire { demands: Vec::with_capacity(1), ..*acquire };
+            let id = acquire.id.filter(|_| keys_apart.is_empty() || is_apart(demand.key));
+            let acquire = Acquire { id, demands: Vec::with_capacity(1), ..*acquire };
             parts.push(Part {
                 shard,
                 limits: Vec::with_capacity(1),
@@ -195,10 +199,11 @@ pub(super) fn keys_sent_apart(limits: &[LimitSpec], acquire: &Acquire) -> Vec<Ke
         return Vec::new();
     }
     if !late::is_mixed(limits, acquire) {
-        let is_brief =
-            || lockout_grace(limits.iter().map(|spec| &spec.limit)).is_some_and(|grace| grace < REPORT_MAX);
         let reports = acquire.demands.iter().filter(|demand| demand.operation(limits) == Operation::Report);
-        return reports.filter(|_| is_brief()).map(|demand| demand.key).collect();
+        return reports
+            .filter(|_| limits.iter().any(is_followed_up_briefly))
+            .map(|demand| demand.key)
+            .collect();
     }
     let commits =
         |demand: &&Demand| demand.spec(limits).is_some_and(|spec| !spec.limit.fits_allowance(demand.ask.max));
@@ -211,6 +216,22 @@ pub(super) fn keys_sent_apart(limits: &[LimitSpec], acquire: &Acquire) -> Vec<Ke
         .map(|demand| may_go_apart(demand).then_some(demand.key))
         .collect::<Option<_>>()
         .unwrap_or_default()
+}
+
+fn is_followed_up_briefly(spec: &LimitSpec) -> bool {
+    lockout_grace(std::iter::once(&spec.limit)).is_some_and(|grace| grace < REPORT_MAX)
+}
+
+/// Whether a sidecar's reports would be given up with a check on their shard. They then go apart under its id, so that a resent
+/// call counts them once. Its checks lose the id, as they do under a short timeout without a report. A reservation keeps it.
+fn only_reports_keep_id(limits: &[LimitSpec], acquire: &Acquire, reported: &[Key], shards: Shards) -> bool {
+    let checks = || acquire.demands.iter().filter(|demand| demand.operation(limits) != Operation::Report);
+    let cuts_report_short = |check: &Demand| {
+        reported.iter().any(|&key| shards.of(key) == shards.of(check.key))
+            && check.spec(limits).is_some_and(is_followed_up_briefly)
+    };
+    checks().any(cuts_report_short)
+        && checks().all(|check| !reported.contains(&check.key) && check.operation(limits) != Operation::Hold)
 }
 
 /// Whether some parts are not optional, and all of those have passed.

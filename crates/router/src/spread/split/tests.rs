@@ -59,6 +59,25 @@ fn peeks_are_sent_first_and_shadow_only_parts_last() {
 }
 
 #[test]
+fn only_a_report_keeps_a_sidecars_id_on_the_shard_of_a_fast_lockout_rule() {
+    let fails_open = |limit: Limit| LimitSpec { limit: limit.with_when_late(WhenLate::Charge), ..spec(1) };
+    let limits = [
+        fails_open(spec(1).limit.with_block_for(Nanos::from_secs(60))),
+        fails_open(spec(9).limit.with_operation(Operation::Report)),
+    ];
+    let ids_of_check_and_report = |report_shard: u64, is_callers_id: bool| {
+        let report = Demand { key: Key { high: 9, low: report_shard }, limit: 1, ..demand(0, 1, false) };
+        let whole = Acquire { remember_denial: is_callers_id, ..acquire(vec![demand(0, 1, false), report]) };
+        let mut parts = split_acquire(&limits, &whole, shards());
+        parts.sort_by_key(Part::id);
+        parts.iter().map(|part| part.acquire.id).collect::<Vec<_>>()
+    };
+    assert_eq!(ids_of_check_and_report(0, false), [None, Some(ID)]);
+    assert_eq!(ids_of_check_and_report(1, false), [Some(ID), Some(ID)]);
+    assert_eq!(ids_of_check_and_report(0, true), [Some(ID)]);
+}
+
+#[test]
 fn a_batch_of_one_shard_is_known_as_such() {
     let keys = |demands: Vec<Demand>| demands.into_iter().map(|demand| demand.key);
     assert_eq!(only_shard(keys(vec![demand(2, 1, false), demand(2, 1, true)]), shards()), Some(ShardId(2)));
