@@ -20,7 +20,7 @@ use crate::authority::ClusterAuthority;
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
 use crate::metrics::Metrics;
-use crate::rules::{FileRules, RuleStore, Source};
+use crate::rules::{FileRules, LoadError, RuleStore, Source};
 
 /// The name of the private cluster, and of its node.
 pub(super) const NAME: &str = "standalone";
@@ -132,9 +132,9 @@ pub(crate) fn core(
     let domain = config.authorize.domain.clone();
     let is_full = store.gauges().log_full;
     let loaded = FileRules::load_with_data_dir(source, secret, Arc::clone(&metrics), domain, Some(data));
-    let rules = Arc::new(loaded.map_err(|error| match StartError::from(error) {
+    let rules = Arc::new(loaded.map_err(|error| match error {
         // Loading stores the version of the rules. A service manager does not restart a node after a mistake in them.
-        StartError::Rules(errors)
+        LoadError::Mistakes(errors)
             if is_full && errors.iter().any(|e| Path::new(&e.file).starts_with(data)) =>
         {
             let fix = format!("free at least 32 MiB for the data directory {}", data.display());
@@ -143,7 +143,7 @@ pub(crate) fn core(
                 source: io::Error::new(io::ErrorKind::StorageFull, fix),
             }
         }
-        other => other,
+        LoadError::Mistakes(_) | LoadError::Read(_) => error.into(),
     })?);
     let authority = ClusterAuthority::new(store, Duration::from_millis(config.intake.request_timeout_ms));
     let (rule_store, top_keys) =
