@@ -321,10 +321,11 @@ impl Fields {
 
     /// Whether a field that would supply the time yields to another that has a timestamp.
     fn may_be_a_duration(&self, name: &str, value: &str) -> bool {
+        let without_unit = value.trim_end_matches(char::is_alphabetic).trim_end();
         self.slots[TIME].field.is_none()
             && self.time.layout.is_none()
             && name.eq_ignore_ascii_case("time")
-            && value.parse::<f64>().is_ok_and(|number| number < UNIX_TIME_MIN)
+            && without_unit.parse::<f64>().is_ok_and(|number| number < UNIX_TIME_MIN)
     }
 
     fn time_of(
@@ -483,6 +484,14 @@ fn normalize_name(name: &str) -> String {
 /// Whether a time field's value has a time of day, unlike a duration or a bare date.
 fn is_timestamp(value: &str) -> bool {
     value.contains(':') || value.parse::<f64>().is_ok_and(|number| number >= UNIX_TIME_MIN)
+}
+
+/// Whether a field says when its line was logged, unlike a duration or the dates in an application's payload.
+pub(crate) fn is_log_time(name: &str, value: &str) -> bool {
+    is_timestamp(value) && {
+        let name = normalize_name(name);
+        SYNONYMS[TIME].contains(&&*name) && !matches!(&*name, "createdat" | "startedat" | "date")
+    }
 }
 
 fn cost(text: &str) -> Result<u64, String> {

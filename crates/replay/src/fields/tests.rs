@@ -80,6 +80,9 @@ fn a_wrapped_line_wins_over_the_host_of_its_shipper() {
     for message in [
         r#"[2026-03-04T10:00:00.000Z] "GET / HTTP/2" 200 - 0 5 3 2 "-" "curl" "id" "shop.example" "10.0.0.1:80""#,
         r#"{"time":"2026-03-04T10:00:00Z","authority":"shop.example"}"#,
+        r#"{"timestamp":"2026-03-04T10:00:00Z","host":"shop.example"}"#,
+        r#"{"time_local":"04/Mar/2026:10:00:00 +0000","host":"shop.example"}"#,
+        r#"{"ts":1772618400.5,"request":{"host":"shop.example"}}"#,
         &format!("shop.example:443 {}", nginx("GET /", "-")),
     ] {
         let line = serde_json::json!({ "host": "machine-1", "message": message });
@@ -138,6 +141,8 @@ fn a_duration_named_time_is_not_the_time_of_the_request() {
     for (line, expected) in [
         (r#"{"time":0.003,"timestamp":"2026-03-04T10:00:00Z"}"#, 1_772_618_400),
         (r#"{"Time":46085,"ts":1772618400}"#, 1_772_618_400),
+        (r#"{"time":"12ms","ts":1772618400}"#, 1_772_618_400),
+        (r#"{"time":"1.5 µs","ts":1772618400}"#, 1_772_618_400),
         (r#"{"time":"0.003","time_local":"04/Mar/2026:10:00:00 +0000"}"#, 1_772_618_400),
         (r#"{"log":"{\"time\":3}","stream":"stdout","time":"2026-03-04T10:00:00Z"}"#, 1_772_618_400),
         (r#"{"time":1772618400,"created_at":"2020-01-01T00:00:00Z"}"#, 1_772_618_400),
@@ -149,4 +154,21 @@ fn a_duration_named_time_is_not_the_time_of_the_request() {
     let line = r#"{"time":3,"ts":1772618400,"log":{"time":1772618400}}"#;
     assert_eq!(seconds(line, &[("time".to_owned(), "time".to_owned())], None), 3);
     assert_eq!(seconds(line, &[], Some("unix")), 3);
+}
+
+#[test]
+fn a_wrapped_line_wins_over_the_time_of_its_shipper() {
+    let (request, shipped) = ("2026-03-04T10:00:00Z", "2026-03-05T00:00:00Z");
+    let seconds = |outer: &str, inner: &str| {
+        let time = TimeFormat { layout: None, zone: jiff::tz::TimeZone::UTC };
+        let mut fields = Fields::new(&BTreeSet::new(), &[], &[], time).unwrap();
+        let line = serde_json::json!({ outer: shipped, "message": format!(r#"{{"{inner}":"{request}"}}"#) });
+        Parser::default().parse(&line.to_string(), &mut fields).unwrap().unwrap().at.0 / 1_000_000_000
+    };
+    for outer in ["time", "timestamp", "@timestamp"] {
+        for inner in ["time", "timestamp", "ts", "start_time", "StartUTC"] {
+            assert_eq!(seconds(outer, inner), 1_772_618_400, "{outer} around {inner}");
+        }
+        assert_eq!(seconds(outer, "created_at"), 1_772_668_800, "{outer} around a payload");
+    }
 }

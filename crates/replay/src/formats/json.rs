@@ -7,6 +7,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::text;
+use crate::fields::is_log_time;
 
 /// The members in which Docker, journald and log shippers put a program's line.
 const MESSAGES: [&str; 5] = ["log", "message", "MESSAGE", "@message", "textPayload"];
@@ -25,11 +26,11 @@ pub(super) fn split(line: &str) -> Result<Vec<(String, String)>, String> {
     if is_docker && wrapped.is_none() {
         return Err("the container's output in `log` is not an access log line".to_owned());
     }
-    // A `time` without a colon is more likely a duration in an application's message.
-    if is_docker || wrapped.iter().flatten().any(|(name, value)| name == "time" && value.contains(':')) {
+    if is_docker || wrapped.iter().flatten().any(|(name, value)| is_log_time(name, value)) {
         // These are the shipper's, and count only if the wrapped line has none. A nested name has that lower priority.
-        let of_shipper =
-            fields.iter_mut().filter(|(name, _)| matches!(name.as_str(), "time" | "path" | "host"));
+        let of_shipper = fields.iter_mut().filter(|(name, value)| {
+            matches!(name.as_str(), "time" | "path" | "host") || is_log_time(name, value)
+        });
         of_shipper.for_each(|(name, _)| name.insert_str(0, "log."));
     }
     fields.extend(wrapped.into_iter().flatten());
