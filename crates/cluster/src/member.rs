@@ -159,7 +159,7 @@ impl Cluster {
     }
 
     /// Like [`Self::start`], with a peer listener that is already bound. This lets several nodes learn each other's ports
-    /// before any of them starts. A sole seed then bootstraps without waiting for members of an existing cluster.
+    /// before any of them starts. The seeds then bootstrap without waiting for members of an existing cluster.
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.

@@ -1,5 +1,5 @@
-//! Asks the seeds which cluster they belong to, while a member or the control group's leader is missing. That finds peers
-//! that have moved, invites a seed that has lost its data, and detects a second cluster.
+//! Asks the seeds which cluster they belong to: at the start, and while a member or the control group's leader is missing, or
+//! no seed is a member. That finds peers that have moved, invites empty seeds, and detects a second cluster.
 //!
 //! Invariant: a discovered address is only a hint, because the transport verifies which node answers there. A second cluster
 //! only raises an alarm, because it may be the right one, as after a restore.
@@ -17,11 +17,11 @@ use crate::peers::calls::{DISCOVER, INVITE};
 use crate::peers::resolve;
 use crate::warnings::alarms::Alarm;
 
-/// How often a sole seed is asked while it and a member are missing. Its successor waits only briefly for an invitation.
+/// How often the seeds are asked while none is a member. Empty seeds wait only briefly for an invitation.
 const TICK: Duration = Duration::from_millis(250);
 /// How often the seeds are asked while there is no contact with the leader.
 const REDISCOVER_EVERY: Duration = Duration::from_secs(1);
-/// How often they are asked otherwise, while a member is missing or no seed is one.
+/// How often they are asked otherwise, while a member is missing.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// After this long without contact with the leader, the node looks for its peers at the seeds.
 const REDISCOVER_AFTER: Nanos = Nanos::from_secs(2);
@@ -34,22 +34,23 @@ pub(super) async fn watch(inner: Arc<Inner>) {
     let Some(me) = inner.transport.identity() else { return };
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut asked_at, mut missing_before, mut no_seed_is_member) = (None::<Instant>, Vec::new(), false);
+    // A restored node misses no member, and need not be a seed.
+    let (mut asked_at, mut missing_before, mut a_seed_is_member) = (None::<Instant>, Vec::new(), false);
     loop {
         let now = tick.tick().await;
         let missing = missing_members(&inner, me.node);
         let is_cut_off = inner.readiness.membership_unconfirmed_for(inner.clock.boot()) > REDISCOVER_AFTER;
         let is_older_than = |age: Duration| asked_at.is_none_or(|at| now >= at + age);
-        let is_due = missing.iter().any(|node| !missing_before.contains(node))
-            || (no_seed_is_member && !missing.is_empty() && inner.config.seeds.len() == 1)
+        let is_due = !a_seed_is_member
+            || missing.iter().any(|node| !missing_before.contains(node))
             || (is_cut_off && is_older_than(REDISCOVER_EVERY))
-            || ((no_seed_is_member || !missing.is_empty()) && is_older_than(CHECK_EVERY));
+            || (!missing.is_empty() && is_older_than(CHECK_EVERY));
         missing_before = missing;
         if !is_due {
             continue;
         }
         let members = ask_all(&inner, me).await;
-        (asked_at, no_seed_is_member) = (Some(now), members.is_empty());
+        (asked_at, a_seed_is_member) = (Some(now), !members.is_empty());
         let (peers, foreign): (Vec<_>, Vec<_>) =
             members.into_iter().partition(|(_, member)| member.cluster == me.cluster);
         let foreign_seeds: Vec<String> = foreign.into_iter().map(|(seed, _)| seed).collect();

@@ -51,9 +51,8 @@ async fn boot(
     fatal: FatalHandler,
 ) -> Result<Arc<Inner>, StartError> {
     check(&config)?;
-    // Several seeds rarely lose their disks together, and no cluster knows a port that the caller has just chosen.
-    let may_replace_sole_seed = config.seeds.len() == 1 && listener.is_none();
-    let invitation_wait = if may_replace_sole_seed { bootstrap::INVITATION_WAIT } else { Duration::ZERO };
+    // No cluster knows a port that the caller has just chosen.
+    let invitation_wait = if listener.is_none() { bootstrap::INVITATION_WAIT } else { Duration::ZERO };
     let stop = CancellationToken::new();
     let reporter = FatalReporter { fatal, reported: Arc::new(AtomicBool::new(false)), stop: stop.clone() };
     let (data, log) = open(&config, clock.as_ref(), reporter.clone()).await?;

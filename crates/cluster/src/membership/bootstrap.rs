@@ -60,7 +60,7 @@ const RESERVED_FOR: Duration = Duration::from_secs(10);
 /// Without an expected size, fewer nodes than this behind one name wait [`MORE_NODES_WAIT`] for others to appear.
 const USUAL_NODES_MIN: usize = 3;
 const MORE_NODES_WAIT: Duration = Duration::from_secs(15);
-/// How long a sole seed waits for an invitation before it bootstraps. Members send it several in this time.
+/// How long a seed waits for an invitation before it bootstraps. Members send it several in this time.
 pub(crate) const INVITATION_WAIT: Duration = Duration::from_secs(1);
 /// An invitation expires, so that seeds can form a new cluster once the old one has stopped.
 const INVITED_FOR: Duration = Duration::from_secs(10);

@@ -12,6 +12,7 @@ use super::support::{
     TEST_TIMEOUT, WITHOUT_STATE_HASHES, await_control_state, await_healthy, await_waiting_message,
     limit_concurrent_clusters, seed_and_joiner_setups, seed_setups, start_all, stop_all, until,
 };
+use crate::archive::{self, ElapsedTime, RestoreInto};
 use crate::{Alarm, Cluster};
 
 fn replica_count(control: &Control, node: NodeId) -> usize {
@@ -182,6 +183,43 @@ async fn check_sole_seed_is_replaced(is_declared_dead: bool) {
 async fn a_sole_seed_with_an_empty_directory_joins_the_survivors() {
     check_sole_seed_is_replaced(false).await;
     check_sole_seed_is_replaced(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn empty_seeds_join_a_restored_node_that_is_not_a_seed() {
+    let _permit = limit_concurrent_clusters().await;
+    let (old_setups, backup) = (seed_setups(1), tempfile::NamedTempFile::new().unwrap());
+    let old = start_all(&old_setups).await;
+    await_healthy(&old).await;
+    let (mut stream, mut bytes) = (old[0].archive().unwrap(), Vec::new());
+    while let Some(piece) = stream.recv().await {
+        bytes.extend(piece.unwrap());
+    }
+    std::fs::write(backup.path(), bytes).unwrap();
+    stop_all(&old).await;
+
+    for seed_count in [3, 1] {
+        let setups = seed_and_joiner_setups(seed_count, 1);
+        let config = setups[seed_count].config.clone();
+        let into = RestoreInto {
+            data: config.data,
+            name: config.name,
+            node: config.node,
+            zone: config.zone,
+            region: config.region,
+            weight: config.weight,
+            levels: config.levels,
+        };
+        let restored = archive::restore(backup.path(), &into, ElapsedTime::Nothing).unwrap();
+        let mut nodes = start_all(&setups[seed_count..]).await;
+        await_healthy(&nodes).await;
+        nodes.extend(start_all(&setups[..seed_count]).await);
+        for node in &nodes {
+            let control = await_control_state(node, "it has a cluster", |_| true).await;
+            assert_eq!(control.cluster().unwrap().id, restored.cluster, "{seed_count} seeds");
+        }
+        stop_all(&nodes).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
