@@ -41,8 +41,7 @@ fn the_node_id_is_stable_and_the_boot_counter_increases() {
     assert!(node.0 > 0 && node.0 < 1 << 48);
     assert_eq!(boot_counter, 5_000);
     let again = open(dir.path());
-    assert_eq!(again.node(), node);
-    assert!(again.boot_counter() > boot_counter);
+    assert_eq!((again.node(), again.boot_counter()), (node, 65_000));
     drop(again);
     let later = DataDir::open(dir.path(), "main", LEVELS, WallTime(900_000_000_000)).unwrap();
     assert_eq!(later.boot_counter(), 900_000);
