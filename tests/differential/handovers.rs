@@ -144,6 +144,20 @@ fn a_caller_that_can_wait_notices_nothing() {
     });
 }
 
+/// Whether each of 25 checks, 60 ms apart, is allowed. A handover begins at `start_ms`, and takes `pause_ms`.
+async fn check_across_handover(world: &World, process: usize, start_ms: u64, pause_ms: u64) -> Vec<bool> {
+    let check = async |nth: u64| {
+        pause(500 + 60 * nth).await;
+        let call = Call { hits: &[Hits::OfDescriptor], ..Call::check("a", 1).hurried() };
+        world.send(process, &call).await.is_allowed()
+    };
+    let handover = async {
+        pause(start_ms).await;
+        world.cluster.hand_over(Duration::from_millis(pause_ms)).await;
+    };
+    join(join_all((0..25).map(check)), handover).await.0
+}
+
 #[test]
 fn the_checks_that_it_delays_lock_no_legal_caller_out() {
     sweep(120, async |mut rng| {
@@ -154,17 +168,8 @@ fn the_checks_that_it_delays_lock_no_legal_caller_out() {
         );
         let (world, process) = (World::new(1, rng.below(u64::MAX), &text), rng.index(6));
         let (start_ms, pause_ms) = (1_000 + rng.below(60), rng.pick(&[45, 90, 180]));
-        let check = async |nth: u64| {
-            pause(500 + 60 * nth).await;
-            let call = Call { hits: &[Hits::OfDescriptor], ..Call::check("a", 1).hurried() };
-            world.send(process, &call).await.is_allowed()
-        };
-        let handover = async {
-            pause(start_ms).await;
-            world.cluster.hand_over(Duration::from_millis(pause_ms)).await;
-        };
 
-        let (allowed, ()) = join(join_all((0..25).map(check)), handover).await;
+        let allowed = check_across_handover(&world, process, start_ms, pause_ms).await;
 
         expect(!allowed.contains(&false), (text, process, start_ms, pause_ms, allowed))
     });
@@ -179,17 +184,8 @@ fn usage_on_the_shard_of_a_fast_lockout_rule_is_counted_and_locks_nobody_out() {
         ]);
         let (world, process) = (World::new(1, rng.below(u64::MAX), &text), rng.index(6));
         let (start_ms, pause_ms) = (1_000 + rng.below(60), rng.pick(&[45, 90, 180]));
-        let check = async |nth: u64| {
-            pause(500 + 60 * nth).await;
-            let call = Call { hits: &[Hits::OfDescriptor], ..Call::check("a", 1).hurried() };
-            world.send(process, &call).await.is_allowed()
-        };
-        let handover = async {
-            pause(start_ms).await;
-            world.cluster.hand_over(Duration::from_millis(pause_ms)).await;
-        };
 
-        let (allowed, ()) = join(join_all((0..25).map(check)), handover).await;
+        let allowed = check_across_handover(&world, process, start_ms, pause_ms).await;
 
         pause(2_000).await;
         let used = Call::check("a", 0).used(&world.processes[0]).await[0].0;

@@ -96,9 +96,7 @@ impl Rule {
         rule: &'r Arc<Self>,
         values: NormalizedAttributes<'_>,
     ) -> Result<Matched, Mismatch<'r>> {
-        let view =
-            RuleView { conditions: rule.conditions(), keys: &rule.keys, common: SharedFields::of(rule) };
-        view.test(rule, values).map_err(|miss| match miss {
+        rule.view().test(rule, values).map_err(|miss| match miss {
             Miss::Condition(position) => match rule.when.get(position) {
                 Some(condition) => Mismatch::Condition(condition),
                 None => Mismatch::Predicate(&rule.predicates()[position - rule.when.len()]),
@@ -109,11 +107,14 @@ impl Rule {
 
     /// The values of `per` that select the counter for these attributes.
     pub(super) fn counted_values(&self, attributes: &[Attribute<'_>]) -> Vec<Option<Vec<u8>>> {
-        let view =
-            RuleView { conditions: self.conditions(), keys: &self.keys, common: SharedFields::of(self) };
+        let view = self.view();
         self.options.normalizers.with_normalized(attributes, |values| {
             self.per.iter().map(|one| view.value(self, values, &one.attribute).map(Cow::into_owned)).collect()
         })
+    }
+
+    fn view(&self) -> RuleView<'_, impl Iterator<Item = (&str, Comparison<'_>)> + Clone> {
+        RuleView { conditions: self.conditions(), keys: &self.keys, common: SharedFields::of(self) }
     }
 
     /// [`Self::when`], then the predicates, each with its attribute.

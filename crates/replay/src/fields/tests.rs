@@ -131,13 +131,15 @@ fn a_malformed_host_is_spelled_as_by_the_server() {
     }
 }
 
+/// The Unix time of a line's request.
+fn seconds(line: &str, map: &[(String, String)], layout: Option<&str>) -> u64 {
+    let time = TimeFormat { layout: layout.map(str::to_owned), zone: jiff::tz::TimeZone::UTC };
+    let mut fields = Fields::new(&BTreeSet::new(), map, &[], time).unwrap();
+    Parser::default().parse(line, &mut fields).unwrap().unwrap().at.0 / 1_000_000_000
+}
+
 #[test]
 fn a_duration_named_time_is_not_the_time_of_the_request() {
-    let seconds = |line: &str, map: &[(String, String)], layout: Option<&str>| {
-        let time = TimeFormat { layout: layout.map(str::to_owned), zone: jiff::tz::TimeZone::UTC };
-        let mut fields = Fields::new(&BTreeSet::new(), map, &[], time).unwrap();
-        Parser::default().parse(line, &mut fields).unwrap().unwrap().at.0 / 1_000_000_000
-    };
     for (line, expected) in [
         (r#"{"time":0.003,"timestamp":"2026-03-04T10:00:00Z"}"#, 1_772_618_400),
         (r#"{"Time":46085,"ts":1772618400}"#, 1_772_618_400),
@@ -159,16 +161,14 @@ fn a_duration_named_time_is_not_the_time_of_the_request() {
 #[test]
 fn a_wrapped_line_wins_over_the_time_of_its_shipper() {
     let (request, shipped) = ("2026-03-04T10:00:00Z", "2026-03-05T00:00:00Z");
-    let seconds = |outer: &str, inner: &str| {
-        let time = TimeFormat { layout: None, zone: jiff::tz::TimeZone::UTC };
-        let mut fields = Fields::new(&BTreeSet::new(), &[], &[], time).unwrap();
+    let wrapped = |outer: &str, inner: &str| {
         let line = serde_json::json!({ outer: shipped, "message": format!(r#"{{"{inner}":"{request}"}}"#) });
-        Parser::default().parse(&line.to_string(), &mut fields).unwrap().unwrap().at.0 / 1_000_000_000
+        seconds(&line.to_string(), &[], None)
     };
     for outer in ["time", "timestamp", "@timestamp"] {
         for inner in ["time", "timestamp", "ts", "start_time", "StartUTC"] {
-            assert_eq!(seconds(outer, inner), 1_772_618_400, "{outer} around {inner}");
+            assert_eq!(wrapped(outer, inner), 1_772_618_400, "{outer} around {inner}");
         }
-        assert_eq!(seconds(outer, "created_at"), 1_772_668_800, "{outer} around a payload");
+        assert_eq!(wrapped(outer, "created_at"), 1_772_668_800, "{outer} around a payload");
     }
 }

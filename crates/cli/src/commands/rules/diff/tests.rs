@@ -122,13 +122,16 @@ fn a_change_that_affects_answers_is_never_called_a_comment() {
     }
 }
 
+/// A ratelimit file that allows `count` a day for the key `u`, and has `more` descriptors.
+fn ratelimit_domain(count: u32, more: &str) -> rules::Domain {
+    let limit = format!("rate_limit: {{ unit: day, requests_per_unit: {count} }}");
+    let text = format!("{{ domain: api, descriptors: [{{ key: u, {limit} }}, {more}] }}");
+    rules::parse("f", &text, &DUMMY_KEY_SECRET).unwrap()
+}
+
 #[test]
 fn a_descriptor_without_a_limit_is_listed_beside_other_changes() {
-    let domain = |count: u32, more: &str| {
-        let limit = format!("rate_limit: {{ unit: day, requests_per_unit: {count} }}");
-        let text = format!("{{ domain: api, descriptors: [{{ key: u, {limit} }}, {{ key: kept }}{more}] }}");
-        rules::parse("f", &text, &DUMMY_KEY_SECRET).unwrap()
-    };
+    let domain = |count: u32, more: &str| ratelimit_domain(count, &format!("{{ key: kept }}{more}"));
     for (more, name) in [
         (", { key: u, value: vip }", "u_vip"),
         (", { key: u, value: vip, rate_limit: { unlimited: true } }", "u_vip"),
@@ -157,11 +160,6 @@ fn only_a_shorter_lifetime_of_slots_gets_a_warning() {
 
 #[test]
 fn shared_and_reordered_wildcards_are_listed_with_or_without_other_changes() {
-    let domain = |count: u32, more: &str| {
-        let limit = format!("rate_limit: {{ unit: day, requests_per_unit: {count} }}");
-        let text = format!("{{ domain: api, descriptors: [{{ key: u, {limit} }}, {more}] }}");
-        rules::parse("f", &text, &DUMMY_KEY_SECRET).unwrap()
-    };
     let (a, ab, c) = ("{ key: v, value: a* }", "{ key: v, value: ab* }", "{ key: v, value: c* }");
     let shared = "{ key: v, value: a*, share_threshold: true }";
     let nested = |inner: &str| format!("{{ key: n, descriptors: [{inner}] }}");
@@ -173,7 +171,8 @@ fn shared_and_reordered_wildcards_are_listed_with_or_without_other_changes() {
         (format!("{a}, {}", nested(ab)), format!("{}, {a}", nested(ab)), None),
     ] {
         for count in [1, 2] {
-            let diff = DomainDiff::new("new.yaml".to_owned(), &domain(count, &new), Some(&domain(1, &old)));
+            let (ours, theirs) = (ratelimit_domain(count, &new), ratelimit_domain(1, &old));
+            let diff = DomainDiff::new("new.yaml".to_owned(), &ours, Some(&theirs));
             let text = domain_text(&diff);
             let listed: Vec<_> =
                 text.lines().filter_map(|line| line.strip_prefix("  ~ descriptor ")).collect();
