@@ -19,7 +19,7 @@ use super::lint::{self, DUMMY_KEY_SECRET};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, plural};
 use crate::remote::{AdminServer, Remote, block_on};
-use compare::{Change, DomainDiff};
+use compare::{Change, DomainDiff, Field, ORDER_FIELD};
 
 /// As in `diff`, where 1 means that something differs.
 const ERROR_EXIT_CODE: u8 = 2;
@@ -141,8 +141,7 @@ fn domain_text(domain: &DomainDiff) -> String {
     let removed = count(|change| matches!(change, Change::Removed(_)));
     let changed = count(|change| matches!(change, Change::Changed(_)));
     let mut text = format!("domain {}, {}: ", domain.domain, domain.file);
-    let wildcards: Vec<_> =
-        domain.wildcard_changes.iter().map(|line| format!("  ~ descriptor {line}\n")).collect();
+    let wildcards: Vec<_> = domain.wildcard_changes.iter().map(wildcard_line).collect();
     if domain.changes.is_empty() {
         // Not every setting is a field of a rule: `share_threshold` in a ratelimit file, for one.
         text.push_str(if domain.has_other_settings {
@@ -185,6 +184,14 @@ fn domain_text(domain: &DomainDiff) -> String {
     text + &wildcards.concat()
 }
 
+fn wildcard_line((descriptor, Field { name, from, to }): &(String, Field)) -> String {
+    if *name == ORDER_FIELD {
+        format!("  ~ descriptor {descriptor}: now tried {to}\n")
+    } else {
+        format!("  ~ descriptor {descriptor}: {name}: {from} -> {to}\n")
+    }
+}
+
 fn to_json(found: &Diff) -> Value {
     json!({
         "same": is_same(found),
@@ -198,13 +205,10 @@ fn domain_json(domain: &DomainDiff) -> Value {
     let of = |wanted: fn(&Change) -> bool| -> Vec<&String> {
         domain.changes.iter().filter(|(_, change)| wanted(change)).map(|(rule, _)| rule).collect()
     };
-    let changed = domain.changes.iter().filter_map(|(rule, change)| match change {
-        Change::Changed(fields) => {
-            let fields =
-                fields.iter().map(|field| json!({ "field": field.name, "from": field.from, "to": field.to }));
-            Some(json!({ "rule": rule, "fields": fields.collect::<Vec<_>>() }))
-        }
-        Change::Added(_) | Change::Removed(_) => None,
+    let changed = changed_fields(domain).into_iter().map(|(rule, fields)| {
+        let fields =
+            fields.iter().map(|field| json!({ "field": field.name, "from": field.from, "to": field.to }));
+        json!({ "rule": rule, "fields": fields.collect::<Vec<_>>() })
     });
     json!({
         "domain": domain.domain,
@@ -216,4 +220,20 @@ fn domain_json(domain: &DomainDiff) -> Value {
         "changed": changed.collect::<Vec<_>>(),
         "diff": domain.unified,
     })
+}
+
+/// The changed rules, then the changed wildcard descriptors. No name appears twice.
+fn changed_fields(domain: &DomainDiff) -> Vec<(&String, Vec<&Field>)> {
+    let rules = domain.changes.iter().filter_map(|(rule, change)| match change {
+        Change::Changed(fields) => Some((rule, fields.iter().collect())),
+        Change::Added(_) | Change::Removed(_) => None,
+    });
+    let mut changed: Vec<(_, Vec<_>)> = rules.collect();
+    for (descriptor, field) in &domain.wildcard_changes {
+        match changed.iter_mut().find(|(name, _)| *name == descriptor) {
+            Some((_, fields)) => fields.push(field),
+            None => changed.push((descriptor, vec![field])),
+        }
+    }
+    changed
 }

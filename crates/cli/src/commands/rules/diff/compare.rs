@@ -10,6 +10,8 @@ use crate::commands::rules::fields::{Values, rule_fields};
 
 /// Unchanged lines around a change.
 const CONTEXT_LINES: usize = 3;
+/// The name under which a wildcard descriptor's place among its siblings is reported.
+pub(super) const ORDER_FIELD: &str = "order";
 
 /// The differences between a domain's file and the server's version.
 pub(super) struct DomainDiff {
@@ -23,8 +25,8 @@ pub(super) struct DomainDiff {
     pub(super) has_other_settings: bool,
     /// By rule: those of the file in its order, then those that are gone, then descriptors without a limit.
     pub(super) changes: Vec<(String, Change)>,
-    /// One line for each changed wildcard descriptor of a ratelimit file.
-    pub(super) wildcard_changes: Vec<String>,
+    /// By wildcard descriptor of a ratelimit file. Its name keeps the `*`, which the name of its rule lacks.
+    pub(super) wildcard_changes: Vec<(String, Field)>,
     /// The number of identical rules.
     pub(super) unchanged: usize,
 }
@@ -148,9 +150,9 @@ fn changes_without_limit(ours: &Domain, theirs: Option<&Domain>) -> Vec<(String,
 }
 
 /// Changes of `share_threshold` and of the order of wildcards, which are in no rule's fields.
-fn wildcard_changes(ours: &Domain, theirs: Option<&Domain>) -> Vec<String> {
+fn wildcard_changes(ours: &Domain, theirs: Option<&Domain>) -> Vec<(String, Field)> {
     let old = theirs.map(Domain::wildcard_descriptors).unwrap_or_default();
-    let mut lines = Vec::new();
+    let mut changes = Vec::new();
     for (prefix, siblings) in ours.wildcard_descriptors() {
         let before = old.get(&prefix).into_iter().flatten().enumerate();
         let before: BTreeMap<&str, (usize, bool)> =
@@ -159,15 +161,17 @@ fn wildcard_changes(ours: &Domain, theirs: Option<&Domain>) -> Vec<String> {
         for (label, is_shared) in &siblings {
             let Some(&(position, was_shared)) = before.get(label.as_str()) else { continue };
             if was_shared != *is_shared {
-                lines.push(format!("{prefix}{label}: share_threshold: {was_shared} -> {is_shared}"));
+                let (from, to) = (was_shared.to_string(), is_shared.to_string());
+                changes.push((format!("{prefix}{label}"), Field { name: "share_threshold", from, to }));
             }
             if let Some((_, moved)) = previous.filter(|&(old_position, _)| old_position > position) {
-                lines.push(format!("{prefix}{moved}: now tried before {label}"));
+                let (from, to) = (format!("after {label}"), format!("before {label}"));
+                changes.push((format!("{prefix}{moved}"), Field { name: ORDER_FIELD, from, to }));
             }
             previous = Some((position, label.as_str()));
         }
     }
-    lines
+    changes
 }
 
 /// A rule's limit, key and algorithm.

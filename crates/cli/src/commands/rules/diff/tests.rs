@@ -180,3 +180,30 @@ fn shared_and_reordered_wildcards_are_listed_with_or_without_other_changes() {
         }
     }
 }
+
+#[test]
+fn shared_and_reordered_wildcards_are_in_the_json_with_one_entry_for_each_name() {
+    let a = "{ key: v, value: a* }";
+    let ab = |count: u32| {
+        format!("{{ key: v, value: ab*, rate_limit: {{ unit: day, requests_per_unit: {count} }} }}")
+    };
+    let changed = |old: &str, new: &str| {
+        let [old, new] =
+            [old, new].map(|inner| ratelimit_domain(1, &format!("{{ key: n, descriptors: [{inner}] }}")));
+        domain_json(&DomainDiff::new("new.yaml".to_owned(), &new, Some(&old)))["changed"].take()
+    };
+    let order = json!({ "field": "order", "from": "after v_a*", "to": "before v_a*" });
+    let limit = json!({ "field": "limit", "from": "1/1d", "to": "2/1d" });
+    let sharing = json!({ "field": "share_threshold", "from": "false", "to": "true" });
+    let old = format!("{a}, {}", ab(1));
+
+    assert_eq!(changed(&old, &format!("{}, {a}", ab(1))), json!([{ "rule": "n.v_ab*", "fields": [order] }]));
+    assert_eq!(
+        changed(&old, &format!("{}, {a}", ab(2))),
+        json!([{ "rule": "n.v_ab_", "fields": [limit] }, { "rule": "n.v_ab*", "fields": [order] }])
+    );
+    assert_eq!(
+        changed(&old, &format!("{}, {a}", ab(1).replace("ab*,", "ab*, share_threshold: true,"))),
+        json!([{ "rule": "n.v_ab*", "fields": [sharing, order] }])
+    );
+}
