@@ -87,12 +87,13 @@ pub enum StartError {
 
 impl StartError {
     /// Adds the directory and the fix, if the cause is that `data` has no space left.
-    pub(crate) fn explain_full_disk(self, data: &Path) -> Self {
+    #[must_use]
+    pub fn explain_full_disk(self, data: &Path) -> Self {
         let cause = match &self {
             Self::Meta(error) => error.io_error(),
-            Self::Data { source: LockError::Io { source, .. }, .. } | Self::Log(OpenError::Io(source)) => {
-                Some(source)
-            }
+            Self::Data { source: LockError::Io { source, .. }, .. }
+            | Self::Log(OpenError::Io(source))
+            | Self::System { source, .. } => Some(source),
             Self::Data { .. }
             | Self::Log(_)
             | Self::LogGone { .. }
@@ -100,8 +101,7 @@ impl StartError {
             | Self::Unfinished { .. }
             | Self::Bind { .. }
             | Self::Setting { .. }
-            | Self::Replica(_)
-            | Self::System { .. } => None,
+            | Self::Replica(_) => None,
         };
         if !matches!(
             cause.map(io::Error::kind),

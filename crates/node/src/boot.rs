@@ -7,6 +7,7 @@ pub(crate) mod options;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leasehold_cluster::StartError as ClusterStartError;
 use leasehold_decide::TopKeys;
 use leasehold_front::http as front;
 use leasehold_identity::{Credentials, Role};
@@ -140,6 +141,15 @@ impl From<LoadError> for StartError {
         match error {
             LoadError::Read(error) => Self::ReadRules { path: error.path, source: error.source },
             LoadError::Mistakes(mistakes) => Self::Rules(mistakes),
+            // Not a mistake in the rules, after which a service manager would not restart the node.
+            LoadError::StoreVersion(error) => {
+                let what = "storing the rules' version";
+                let source = std::io::Error::new(error.source.kind(), error.to_string());
+                let data = error.path.parent().unwrap_or(&error.path);
+                let explained = ClusterStartError::System { what, source }.explain_full_disk(data);
+                let ClusterStartError::System { what, source } = explained else { return explained.into() };
+                Self::System { what, source }
+            }
         }
     }
 }

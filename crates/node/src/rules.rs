@@ -29,6 +29,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::metrics::{Metrics, RuleMeters};
+#[cfg(test)]
+pub(crate) use atomic_file::WriteError;
 pub(crate) use cache::RuleCache;
 pub(crate) use cluster::{ClusterRules, ConfiguredRules};
 pub(crate) use control_watcher::ControlWatcher;

@@ -1,7 +1,6 @@
 //! A standalone node with `data:`. Its counters live in a private cluster of one node and one shard, so they have a
 //! cluster's log, snapshots and crash recovery. Its rules stay in their files.
 
-use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +19,7 @@ use crate::authority::ClusterAuthority;
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
 use crate::metrics::Metrics;
-use crate::rules::{FileRules, LoadError, RuleStore, Source};
+use crate::rules::{FileRules, RuleStore, Source};
 
 /// The name of the private cluster, and of its node.
 pub(super) const NAME: &str = "standalone";
@@ -130,21 +129,8 @@ pub(crate) fn core(
         config.key_secret_file.as_deref().map_or(Ok(stored_secret), |path| load_key_secret(Some(path)))?;
     let metrics = Arc::new(Metrics::for_cluster(store.clone(), None));
     let domain = config.authorize.domain.clone();
-    let is_full = store.gauges().log_full;
-    let loaded = FileRules::load_with_data_dir(source, secret, Arc::clone(&metrics), domain, Some(data));
-    let rules = Arc::new(loaded.map_err(|error| match error {
-        // Loading stores the version of the rules. A service manager does not restart a node after a mistake in them.
-        LoadError::Mistakes(errors)
-            if is_full && errors.iter().any(|e| Path::new(&e.file).starts_with(data)) =>
-        {
-            let fix = format!("free at least 32 MiB for the data directory {}", data.display());
-            StartError::System {
-                what: "the disk is full",
-                source: io::Error::new(io::ErrorKind::StorageFull, fix),
-            }
-        }
-        LoadError::Mistakes(_) | LoadError::Read(_) => error.into(),
-    })?);
+    let rules = FileRules::load_with_data_dir(source, secret, Arc::clone(&metrics), domain, Some(data))?;
+    let rules = Arc::new(rules);
     let authority = ClusterAuthority::new(store, Duration::from_millis(config.intake.request_timeout_ms));
     let (rule_store, top_keys) =
         (RuleStore::Files(Arc::clone(&rules)), TopKeys::new(config.admin.show_key_values));

@@ -55,6 +55,37 @@ fn a_cluster_does_not_take_over_a_standalone_nodes_directory() {
 }
 
 #[test]
+fn a_rules_version_that_cannot_be_stored_is_no_mistake_in_the_rules() {
+    let data = tempfile::tempdir().expect("a temporary folder");
+    // A folder in place of the temporary file fails the write, even for root.
+    std::fs::create_dir(data.path().join(".rules-version.leasehold-tmp")).expect("created");
+    let (source, secret) = (StartOptions::default().source(&Config::default()), KeySecret::new([1; 16]));
+    let loaded =
+        FileRules::load_with_data_dir(source, secret, Arc::new(Metrics::new()), None, Some(data.path()));
+
+    let error = StartError::from(loaded.expect_err("the version is not stored"));
+
+    assert!(matches!(error, StartError::System { .. }), "{error:?}");
+    assert!(error.to_string().contains(&data.path().join("rules-version").display().to_string()), "{error}");
+}
+
+#[test]
+fn a_rules_version_that_finds_the_disk_full_names_the_directory_and_the_fix() {
+    for kind in [std::io::ErrorKind::StorageFull, std::io::ErrorKind::QuotaExceeded] {
+        let failed = crate::rules::WriteError {
+            action: "writing",
+            path: "/data/rules-version".into(),
+            source: kind.into(),
+        };
+        let error = StartError::from(LoadError::StoreVersion(failed)).to_string();
+        assert!(
+            error.starts_with("the disk is full: free at least 32 MiB for the data directory /data,"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn the_default_configuration_matches_the_default_listener_limits() {
     let config = Config::default();
     let connection_and_request_limits = &config.intake;

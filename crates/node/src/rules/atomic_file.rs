@@ -6,31 +6,47 @@ use std::path::{Path, PathBuf};
 
 use leasehold_front::AdminError;
 
+/// A file could not be written or removed.
+#[derive(Debug, thiserror::Error)]
+#[error("{action} {path}: {source}")]
+pub(crate) struct WriteError {
+    pub(crate) action: &'static str,
+    pub(crate) path: PathBuf,
+    pub(crate) source: io::Error,
+}
+
 /// Writes and syncs a temporary file, renames it to `path`, and syncs the folder.
-pub(super) fn write(path: &Path, text: &str) -> Result<(), AdminError> {
+pub(super) fn write(path: &Path, text: &str) -> Result<(), WriteError> {
     let temp_path = temp_path(path);
-    replace(path, &temp_path, text).map_err(|error| {
+    replace(path, &temp_path, text).map_err(|source| {
         // Best effort: a hidden file that stays behind is never read.
         drop(fs::remove_file(&temp_path));
-        admin_error("writing", path, &error)
+        WriteError { action: "writing", path: path.to_owned(), source }
     })
 }
 
 /// Removes the file at `path`, and syncs the folder.
-pub(super) fn remove(path: &Path) -> Result<(), AdminError> {
+pub(super) fn remove(path: &Path) -> Result<(), WriteError> {
     let removed = check_writable(path)
         .and_then(|()| fs::remove_file(path))
         .and_then(|()| File::open(folder(path))?.sync_all());
-    removed.map_err(|error| admin_error("removing", path, &error))
+    removed.map_err(|source| WriteError { action: "removing", path: path.to_owned(), source })
 }
 
-fn admin_error(action: &str, path: &Path, error: &io::Error) -> AdminError {
-    let message = format!("{action} {}: {error}", path.display());
-    let forbidden = [io::ErrorKind::PermissionDenied, io::ErrorKind::ReadOnlyFilesystem];
-    if forbidden.contains(&error.kind()) {
-        AdminError::ReadOnly(message)
-    } else {
-        AdminError::Failed(message)
+impl WriteError {
+    pub(super) fn to_admin_error(&self) -> AdminError {
+        let forbidden = [io::ErrorKind::PermissionDenied, io::ErrorKind::ReadOnlyFilesystem];
+        if forbidden.contains(&self.source.kind()) {
+            AdminError::ReadOnly(self.to_string())
+        } else {
+            AdminError::Failed(self.to_string())
+        }
+    }
+}
+
+impl From<WriteError> for AdminError {
+    fn from(error: WriteError) -> Self {
+        error.to_admin_error()
     }
 }
 

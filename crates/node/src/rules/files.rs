@@ -16,9 +16,10 @@ use leasehold_limit::rules::{RuleBook, RuleError, UPLOADED_FILE_NAME, documents,
 use leasehold_model::{RulesVersion, Stamp};
 use parking_lot::Mutex;
 
+use super::RulesInForce;
+use super::atomic_file::{self, WriteError};
 use super::overrides::now_ms;
 use super::source::{ReadError, RuleFile, Source};
-use super::{RulesInForce, atomic_file};
 use crate::authority::ShardClock;
 use crate::metrics::Metrics;
 use overrides::OverrideFile;
@@ -57,11 +58,41 @@ pub(crate) enum Reload {
     Refused,
 }
 
-/// Why the initial rules could not be loaded.
+/// Why rules could not be loaded.
 #[derive(Debug)]
 pub(crate) enum LoadError {
     Read(ReadError),
     Mistakes(Vec<RuleError>),
+    /// The rules are valid, but their version could not be written to the data directory.
+    StoreVersion(WriteError),
+}
+
+impl LoadError {
+    /// For the rules' status, which lists every reason for a refusal by file.
+    fn into_rule_errors(self) -> Vec<RuleError> {
+        match self {
+            Self::Read(error) => vec![error.into_rule_error()],
+            Self::Mistakes(mistakes) => mistakes,
+            Self::StoreVersion(error) => vec![RuleError {
+                file: error.path.display().to_string(),
+                line: 0,
+                column: 0,
+                field: String::new(),
+                message: error.to_string(),
+                fix: "make the data directory writable, then change the rules again".to_owned(),
+            }],
+        }
+    }
+
+    fn to_admin_error(&self) -> AdminError {
+        match self {
+            Self::Read(error) => {
+                AdminError::Failed(format!("reading {}: {}", error.path.display(), error.source))
+            }
+            Self::Mistakes(mistakes) => AdminError::Invalid(mistakes.clone()),
+            Self::StoreVersion(error) => error.to_admin_error(),
+        }
+    }
 }
 
 impl FileRules {
@@ -91,7 +122,7 @@ impl FileRules {
         let overrides = OverrideFile::open(data, now_ms()).map_err(LoadError::Read)?;
         let (mut first, domain_files) =
             build(&in_force, &overrides, &files, versions.first()).map_err(LoadError::Mistakes)?;
-        versions.persist(versions.first()).map_err(LoadError::Mistakes)?;
+        versions.persist(versions.first()).map_err(LoadError::StoreVersion)?;
         // *Pushed* rules have no files: the embedding process, such as an xDS client, passes them to `replace`.
         if source != Source::Pushed {
             versions.date(&mut first);
@@ -134,9 +165,10 @@ impl FileRules {
             self.in_force.reload_history.lock().mistakes.clear();
             return Ok(());
         }
-        let (next, domain_files) = self.build(&files).map_err(|mistakes| {
-            self.refuse(mistakes.clone());
-            AdminError::Invalid(mistakes)
+        let (next, domain_files) = self.build(&files).map_err(|error| {
+            let reply = error.to_admin_error();
+            self.refuse(error);
+            reply
         })?;
         (state.accepted, state.domain_files) = (files, domain_files);
         self.accept(next);
@@ -180,7 +212,7 @@ impl FileRules {
         next.domains
             .insert(old.name, parse_one(UPLOADED_FILE_NAME, &new, &old.secret).map_err(AdminError::Invalid)?);
         next.version = self.next_version();
-        self.versions.persist(next.version).map_err(AdminError::Invalid)?;
+        self.versions.persist(next.version)?;
         overrides.save()?;
         *self.overrides.lock() = overrides;
         // Files that were refused are still not in force.
@@ -222,7 +254,7 @@ impl FileRules {
     /// Writes one file, if the rules are valid with it, and puts them in force.
     fn write(&self, state: &mut FileState, path: &Path, text: &str) -> Result<RulesVersion, AdminError> {
         let files = replaced(self.current_files(state.last_read.as_deref())?, path, text);
-        let (next, domain_files) = self.build(&files).map_err(AdminError::Invalid)?;
+        let (next, domain_files) = self.build(&files).map_err(|error| error.to_admin_error())?;
         atomic_file::write(path, text)?;
         *state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
         Ok(self.accept(next))
@@ -254,7 +286,7 @@ impl FileRules {
                 path.display()
             )));
         }
-        let (next, domain_files) = self.build(&files).map_err(AdminError::Invalid)?;
+        let (next, domain_files) = self.build(&files).map_err(|error| error.to_admin_error())?;
         atomic_file::remove(&path)?;
         *state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
         Ok(self.accept(next))
@@ -282,7 +314,7 @@ impl FileRules {
             Ok(files) => files,
             Err(error) => {
                 state.last_read = None;
-                return self.refuse(vec![error.into_rule_error()]);
+                return self.refuse(LoadError::Read(error));
             }
         };
         if state.last_read.as_ref() == Some(&files) {
@@ -299,14 +331,15 @@ impl FileRules {
                 (state.accepted, state.domain_files) = (files, domain_files);
                 Reload::Accepted(self.accept(next))
             }
-            Err(mistakes) => self.refuse(mistakes),
+            Err(error) => self.refuse(error),
         }
     }
 
-    fn build(&self, files: &[RuleFile]) -> Result<Built, Vec<RuleError>> {
+    fn build(&self, files: &[RuleFile]) -> Result<Built, LoadError> {
         let version = self.next_version();
-        let built = build(&self.in_force, &self.overrides.lock(), files, version)?;
-        self.versions.persist(version)?;
+        let built =
+            build(&self.in_force, &self.overrides.lock(), files, version).map_err(LoadError::Mistakes)?;
+        self.versions.persist(version).map_err(LoadError::StoreVersion)?;
         Ok(built)
     }
 
@@ -320,8 +353,8 @@ impl FileRules {
         self.in_force.accept(next)
     }
 
-    fn refuse(&self, mistakes: Vec<RuleError>) -> Reload {
-        if self.in_force.refuse(mistakes) { Reload::Refused } else { Reload::Unchanged }
+    fn refuse(&self, error: LoadError) -> Reload {
+        if self.in_force.refuse(error.into_rule_errors()) { Reload::Refused } else { Reload::Unchanged }
     }
 }
 

@@ -92,6 +92,36 @@ fn a_restart_dates_the_rule_set_anew_but_not_the_unchanged_limits_of_stored_coun
 }
 
 #[test]
+fn a_change_whose_version_cannot_be_stored_fails_without_blaming_the_rules() {
+    let [folder, data] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary folder"));
+    for domain in ["d", "e"] {
+        fs::write(folder.path().join(format!("{domain}.yaml")), rule_yaml(domain, 5)).expect("written");
+    }
+    let [rules, pushed] = [Source::Folder(folder.path().to_owned()), Source::Pushed].map(|source| {
+        let (secret, metrics) = (KeySecret::new([1; 16]), Arc::new(Metrics::new()));
+        FileRules::load_with_data_dir(source, secret, metrics, None, Some(data.path())).expect("valid rules")
+    });
+    // A folder in place of the temporary file fails the write, even for root.
+    fs::create_dir(data.path().join(".rules-version.leasehold-tmp")).expect("created");
+
+    for result in [
+        rules.put(&rule_yaml("d", 6), None).map(drop),
+        rules.remove("e", None).map(drop),
+        rules.edit_overrides("d", |_| Ok(rule_yaml("d", 7))).map(drop),
+        pushed.replace(vec![("d.yaml".to_owned(), rule_yaml("d", 6))]),
+    ] {
+        assert!(
+            matches!(&result, Err(AdminError::Failed(why)) if why.contains("rules-version")),
+            "{result:?}"
+        );
+    }
+    fs::write(folder.path().join("d.yaml"), rule_yaml("d", 8)).expect("written");
+    assert_eq!(rules.reload(), Reload::Refused);
+    assert!(rules.in_force().status().errors[0].file.ends_with("rules-version"));
+    assert_eq!((version(&rules), tokens_per_minute(&rules, "d")), (1, 5));
+}
+
+#[test]
 fn the_built_in_examples_are_valid_and_read_only() {
     let rules = load(Source::path_or_built_in(None));
     assert_eq!(rules.in_force().status().source, "built in");

@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use leasehold_front::AdminError;
 use leasehold_limit::rules::{RuleBook, RuleError, StoredOverrides, UPLOADED_FILE_NAME, parse_one};
 
-use crate::rules::atomic_file;
+use crate::rules::atomic_file::{self, WriteError};
 use crate::rules::source::ReadError;
 
 /// The overrides of all domains, and the file that stores them.
@@ -50,7 +49,7 @@ impl OverrideFile {
         self.appended.insert(domain.to_owned(), overrides.to_owned());
     }
 
-    pub(super) fn save(&self) -> Result<(), AdminError> {
+    pub(super) fn save(&self) -> Result<(), WriteError> {
         let kept = self.appended.iter().filter(|(_, appended)| !appended.is_empty());
         let text: String = kept.flat_map(|(domain, appended)| [domain, appended, "\n"]).collect();
         self.path.as_ref().map_or(Ok(()), |path| atomic_file::write(path, &text))

@@ -6,12 +6,12 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use leasehold_limit::rules::{RuleBook, RuleError};
+use leasehold_limit::rules::RuleBook;
 use leasehold_model::{RulesVersion, Stamp};
 
 use crate::authority::ShardClock;
 use crate::clock;
-use crate::rules::atomic_file;
+use crate::rules::atomic_file::{self, WriteError};
 use crate::rules::source::ReadError;
 
 const VERSION_FILE: &str = "rules-version";
@@ -48,18 +48,9 @@ impl Versions {
     }
 
     /// Records that a version is about to be used.
-    pub(super) fn persist(&self, version: RulesVersion) -> Result<(), Vec<RuleError>> {
+    pub(super) fn persist(&self, version: RulesVersion) -> Result<(), WriteError> {
         let Self::Stored { file, .. } = self else { return Ok(()) };
-        atomic_file::write(file, &format!("{}\n", version.0)).map_err(|error| {
-            vec![RuleError {
-                file: file.display().to_string(),
-                line: 0,
-                column: 0,
-                field: String::new(),
-                message: error.to_string(),
-                fix: "make the data directory writable, then change the rules again".to_owned(),
-            }]
-        })
+        atomic_file::write(file, &format!("{}\n", version.0))
     }
 
     /// Dates a rule set that is about to be activated. By that time, sidecars tell a restarted node's rules from earlier ones.
