@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::catch_up::is_dead;
 use super::readiness::LeaderContact;
 use super::{Inner, Phase, Services, each_second, replicas};
+use crate::membership::misplaced::TWO_CLUSTERS_ADVICE;
 use crate::membership::reconcile::is_leaving_with_shards_moved;
 use crate::peers::calls::{JOIN, STATUS};
 
@@ -204,8 +205,7 @@ pub(super) fn report_waiting(inner: &Inner, foreign_seeds: &[String]) {
     }
     if !foreign_seeds.is_empty() {
         text = format!(
-            "{text}; at {} a node of another cluster answers: if that is the right one, empty this node's data \
-             directory, it will join there",
+            "{text}; at {} a node of another cluster answers: {TWO_CLUSTERS_ADVICE}",
             foreign_seeds.join(", ")
         );
     }

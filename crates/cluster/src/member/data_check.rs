@@ -10,7 +10,7 @@ use std::time::Duration;
 use leasehold_consensus::transport::{ClusterId, Identity};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::{Inner, Phase, services};
+use super::{Inner, Phase, seeds, services};
 use crate::error::StartError;
 use crate::membership::misplaced::{ClusterProbe, misplaced_message};
 
@@ -73,7 +73,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
     }
 }
 
-/// Returns an error message if the directory is misplaced.
+/// If the directory is misplaced, raises the `split` alarm and returns an error message.
 async fn misplaced(inner: &Inner) -> Result<Option<String>, StartError> {
     let Some(cluster) = inner.bootstrap_state.cluster() else { return Ok(None) };
     let initial_members = inner
@@ -90,6 +90,9 @@ async fn misplaced(inner: &Inner) -> Result<Option<String>, StartError> {
         known_peers: initial_members.chain(peers).collect(),
     };
     let foreign_seeds = probe.find_foreign_seeds(&inner.transport).await;
+    if let Some(seed) = foreign_seeds.iter().flatten().next() {
+        seeds::raise_split_alarm(inner, seed);
+    }
     Ok(foreign_seeds
         .map(|foreign_seeds| misplaced_message(&inner.config.data, &inner.config.name, &foreign_seeds)))
 }

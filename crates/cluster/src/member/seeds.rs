@@ -13,15 +13,16 @@ use leasehold_model::{Nanos, NodeId};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{Inner, contact};
+use crate::membership::misplaced::TWO_CLUSTERS_ADVICE;
 use crate::peers::calls::{DISCOVER, INVITE};
 use crate::peers::resolve;
 use crate::warnings::alarms::Alarm;
 
-/// How often the seeds are asked while none is a member. Empty seeds wait only briefly for an invitation.
+/// How often the seeds are asked while none is a member of any cluster. Empty seeds wait only briefly for an invitation.
 const TICK: Duration = Duration::from_millis(250);
 /// How often the seeds are asked while there is no contact with the leader.
 const REDISCOVER_EVERY: Duration = Duration::from_secs(1);
-/// How often they are asked otherwise, while a member is missing.
+/// How often they are asked otherwise, while a member is missing or no seed is in this cluster.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// After this long without contact with the leader, the node looks for its peers at the seeds.
 const REDISCOVER_AFTER: Nanos = Nanos::from_secs(2);
@@ -36,6 +37,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // A restored node misses no member, and need not be a seed.
     let (mut asked_at, mut missing_before, mut a_seed_is_member) = (None::<Instant>, Vec::new(), false);
+    let mut a_seed_is_ours = false;
     loop {
         let now = tick.tick().await;
         let missing = missing_members(&inner, me.node);
@@ -44,7 +46,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
         let is_due = !a_seed_is_member
             || missing.iter().any(|node| !missing_before.contains(node))
             || (is_cut_off && is_older_than(REDISCOVER_EVERY))
-            || (!missing.is_empty() && is_older_than(CHECK_EVERY));
+            || ((!missing.is_empty() || !a_seed_is_ours) && is_older_than(CHECK_EVERY));
         missing_before = missing;
         if !is_due {
             continue;
@@ -53,9 +55,10 @@ pub(super) async fn watch(inner: Arc<Inner>) {
         (asked_at, a_seed_is_member) = (Some(now), !members.is_empty());
         let (peers, foreign): (Vec<_>, Vec<_>) =
             members.into_iter().partition(|(_, member)| member.cluster == me.cluster);
+        a_seed_is_ours = !peers.is_empty();
         let foreign_seeds: Vec<String> = foreign.into_iter().map(|(seed, _)| seed).collect();
-        // With all members present, the address of a former seed has merely been reused.
-        if let Some(seed) = foreign_seeds.first().filter(|_| !missing_before.is_empty()) {
+        // With all members present and one of them a seed, the address of a former seed has merely been reused.
+        if let Some(seed) = foreign_seeds.first().filter(|_| !missing_before.is_empty() || !a_seed_is_ours) {
             raise_split_alarm(&inner, seed);
         }
         if is_cut_off {
@@ -98,12 +101,9 @@ async fn invite(inner: &Inner, me: Identity, address: String) -> Option<(String,
     Some((address, answer.ok()?.0?))
 }
 
-fn raise_split_alarm(inner: &Inner, seed: &str) {
-    let text = format!(
-        "another cluster answers at the seed {seed}, with its own counters: if that node lost its data, \
-         restart it with an empty directory and a member of this cluster in `cluster.seeds`; if it was \
-         restored from a backup, stop this node"
-    );
+pub(super) fn raise_split_alarm(inner: &Inner, seed: &str) {
+    let text =
+        format!("another cluster answers at the seed {seed}, with its own counters: {TWO_CLUSTERS_ADVICE}");
     inner.alarms.raise(Alarm::Split, text, ALARM_DURATION);
 }
 

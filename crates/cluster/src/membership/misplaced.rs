@@ -18,6 +18,13 @@ use crate::peers::resolve::is_own_loopback;
 /// Startup is delayed by this long if packets to a seed are dropped.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// What to do about a second cluster. No node can tell which one has the right data, so no step deletes any.
+pub(crate) const TWO_CLUSTERS_ADVICE: &str = "delete nothing yet. If this node has the right data, as after \
+    `snapshot restore` here, stop the other cluster's nodes, move their data directories aside, and once this node is \
+    ready, start them with its address in `cluster.seeds`. If the other cluster has the right data, stop this node, move \
+    its directory aside, and give it the one that it had there, or an empty one, with which it joins as a new node. If \
+    both clusters are wanted, correct `cluster.seeds`";
+
 /// Finds out which cluster the seeds and the last known peers belong to.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterProbe {
@@ -87,9 +94,8 @@ pub(crate) fn foreign_seeds_if_misplaced(me: Identity, answers: Vec<ProbeResult>
 
 pub(crate) fn misplaced_message(data: &Path, name: &str, foreign_seeds: &[String]) -> String {
     format!(
-        "the data directory {} belongs to another cluster than the nodes at {}, although both are named {name:?}: give this \
-         node the directory that it had in their cluster, or an empty one, with which it joins as a new node; if the \
-         directory is right, correct `cluster.seeds`",
+        "the data directory {} belongs to another cluster than the nodes at {}, although both are named {name:?}: \
+         {TWO_CLUSTERS_ADVICE}",
         data.display(),
         foreign_seeds.join(", ")
     )

@@ -6,13 +6,14 @@ use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control, Refusal, Reply};
 use leasehold_model::NodeId;
 use leasehold_placement::NodeState;
+use tempfile::NamedTempFile;
 use tokio::time::Instant;
 
 use super::support::{
-    TEST_TIMEOUT, WITHOUT_STATE_HASHES, await_control_state, await_healthy, await_waiting_message,
+    NodeSetup, TEST_TIMEOUT, WITHOUT_STATE_HASHES, await_control_state, await_healthy, await_waiting_message,
     limit_concurrent_clusters, seed_and_joiner_setups, seed_setups, start_all, stop_all, until,
 };
-use crate::archive::{self, ElapsedTime, RestoreInto};
+use crate::archive::{self, ElapsedTime, RestoreInto, Restored};
 use crate::{Alarm, Cluster};
 
 fn replica_count(control: &Control, node: NodeId) -> usize {
@@ -185,11 +186,10 @@ async fn a_sole_seed_with_an_empty_directory_joins_the_survivors() {
     check_sole_seed_is_replaced(true).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_seeds_join_a_restored_node_that_is_not_a_seed() {
-    let _permit = limit_concurrent_clusters().await;
-    let (old_setups, backup) = (seed_setups(1), tempfile::NamedTempFile::new().unwrap());
-    let old = start_all(&old_setups).await;
+/// A backup of a cluster that has stopped since.
+async fn save_backup() -> NamedTempFile {
+    let (setups, backup) = (seed_setups(1), NamedTempFile::new().unwrap());
+    let old = start_all(&setups).await;
     await_healthy(&old).await;
     let (mut stream, mut bytes) = (old[0].archive().unwrap(), Vec::new());
     while let Some(piece) = stream.recv().await {
@@ -197,20 +197,30 @@ async fn empty_seeds_join_a_restored_node_that_is_not_a_seed() {
     }
     std::fs::write(backup.path(), bytes).unwrap();
     stop_all(&old).await;
+    backup
+}
 
+fn restore(backup: &NamedTempFile, setup: &NodeSetup) -> Restored {
+    let config = setup.config.clone();
+    let into = RestoreInto {
+        data: config.data,
+        name: config.name,
+        node: config.node,
+        zone: config.zone,
+        region: config.region,
+        weight: config.weight,
+        levels: config.levels,
+    };
+    archive::restore(backup.path(), &into, ElapsedTime::Nothing).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn empty_seeds_join_a_restored_node_that_is_not_a_seed() {
+    let _permit = limit_concurrent_clusters().await;
+    let backup = save_backup().await;
     for seed_count in [3, 1] {
         let setups = seed_and_joiner_setups(seed_count, 1);
-        let config = setups[seed_count].config.clone();
-        let into = RestoreInto {
-            data: config.data,
-            name: config.name,
-            node: config.node,
-            zone: config.zone,
-            region: config.region,
-            weight: config.weight,
-            levels: config.levels,
-        };
-        let restored = archive::restore(backup.path(), &into, ElapsedTime::Nothing).unwrap();
+        let restored = restore(&backup, &setups[seed_count]);
         let mut nodes = start_all(&setups[seed_count..]).await;
         await_healthy(&nodes).await;
         nodes.extend(start_all(&setups[..seed_count]).await);
@@ -220,6 +230,58 @@ async fn empty_seeds_join_a_restored_node_that_is_not_a_seed() {
         }
         stop_all(&nodes).await;
     }
+}
+
+/// How the advice to the side with the right data begins.
+const KEEP_THIS_CLUSTER: &str = "as after `snapshot restore` here, stop the other cluster's nodes";
+
+async fn await_split_alarm(node: &Cluster) {
+    until("it raises the alarm", async || node.has_alarm(Alarm::Split)).await;
+    let texts = node.0.alarms.texts();
+    assert!(texts.iter().any(|text| text.contains(KEEP_THIS_CLUSTER)), "{texts:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_node_that_starts_after_its_seed_raises_an_alarm_whose_advice_keeps_its_data() {
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_and_joiner_setups(1, 1);
+    let restored = restore(&save_backup().await, &setups[1]);
+    let seed = start_all(&setups[..1]).await;
+    await_healthy(&seed).await;
+
+    let mut nodes = start_all(&setups[1..]).await;
+    await_split_alarm(&nodes[0]).await;
+    await_waiting_message(&nodes[0], KEEP_THIS_CLUSTER).await;
+
+    stop_all(&seed).await;
+    setups[0].wipe_data();
+    await_healthy(&nodes).await;
+    let restored_address = setups[1].peer_address();
+    setups[0].config.seeds.push(restored_address);
+    nodes.push(setups[0].start().await);
+    let control = await_control_state(&nodes[1], "it has a cluster", |_| true).await;
+    assert_eq!(control.cluster().unwrap().id, restored.cluster);
+    stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_cluster_that_misses_no_member_raises_an_alarm_when_its_seed_forms_another() {
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = seed_and_joiner_setups(1, 2);
+    restore(&save_backup().await, &setups[1]);
+    setups[2].config.seeds = vec![setups[1].peer_address()];
+    let mut nodes = start_all(&setups[1..]).await;
+    await_healthy(&nodes).await;
+
+    // Under the same name it would accept the invitation.
+    setups[0].config.name = "other".to_owned();
+    nodes.push(setups[0].start().await);
+
+    await_split_alarm(&nodes[0]).await;
+    // The alarm lasts only if it is raised again.
+    nodes[0].0.alarms.raise(Alarm::Split, String::new(), Duration::ZERO);
+    await_split_alarm(&nodes[0]).await;
+    stop_all(&nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
