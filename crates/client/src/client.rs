@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use leasehold_decide::{
     Active, CheckError, CheckOptions, Decider, Engine, Host, Readiness, Reservation, Reserved, ResetTarget,
-    RuleHistory, RuleUsage, Settlement, Usage, bounds, top_keys,
+    RetryWindow, RuleHistory, RuleUsage, Settlement, Usage, bounds, top_keys,
 };
 use leasehold_identity::Credentials;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
@@ -141,8 +141,11 @@ impl<U: Upstream> Client<U> {
         settings: AuthoritySettings,
     ) -> Self {
         let authority = Arc::new(LeaseAuthority::start(upstream, clock, settings));
-        let active_rules =
-            ActiveRules { samples: authority.upstream().asked_keys(), ..ActiveRules::default() };
+        let active_rules = ActiveRules {
+            history: RuleHistory::new(authority.upstream().retry_window()),
+            samples: authority.upstream().asked_keys(),
+            ..ActiveRules::default()
+        };
         let engine = Arc::new(Engine::new(active_rules, authority, DEMANDS_MAX));
         let known = rules.borrow_and_update().clone();
         known.into_iter().for_each(|known| activate(&engine, &known));
@@ -426,6 +429,10 @@ impl Host for ActiveRules {
 
     fn replaced(&self) -> Vec<Arc<Active<()>>> {
         self.history.replaced()
+    }
+
+    fn retry_window(&self) -> RetryWindow {
+        self.history.retry_window()
     }
 
     fn readiness(&self) -> Readiness {

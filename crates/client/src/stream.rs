@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_decide::{LeaseSettings, Proposal, ProposeError};
+use leasehold_decide::{LeaseSettings, Proposal, ProposeError, RetryWindow};
 use leasehold_identity::{Credentials, Name};
 use leasehold_lease::EdgeId;
 use leasehold_lease::recall::Notice;
@@ -91,6 +91,8 @@ struct Shared {
     request_expired: Notify,
     status: ConnectionStatus,
     round_trip_ns: AtomicU64,
+    /// From the last node that has stated it.
+    retry_window: RetryWindow,
     samples: Arc<KeySamples>,
     notices: broadcast::Sender<Notice>,
     /// The report of decision counts that waits to be sent.
@@ -130,6 +132,7 @@ impl NodeStream {
             earlier_deadline: Notify::new(),
             request_expired: Notify::new(),
             round_trip_ns: AtomicU64::new(0),
+            retry_window: RetryWindow::default(),
             samples: Arc::default(),
             notices: broadcast::Sender::new(NOTICES_MAX),
             decisions: Mutex::new(None),
@@ -387,6 +390,10 @@ impl Upstream for NodeStream {
 
     fn away(&self) -> Option<UpstreamUnavailable> {
         self.shared.status.away(Instant::now())
+    }
+
+    fn retry_window(&self) -> RetryWindow {
+        self.shared.retry_window.clone()
     }
 
     /// The buffer for key samples, which feed the node's list of top keys.

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use leasehold_decide::{LeaseSettings, Proposal, ProposeError};
+use leasehold_decide::{LeaseSettings, Proposal, ProposeError, RetryWindow};
 use leasehold_lease::recall::Notice;
 use leasehold_lease::{EdgeId, LeaseReply, LeaseRequest};
 use leasehold_limit::late::WhenLate;
@@ -81,6 +81,11 @@ pub trait Upstream: Send + Sync + 'static {
     /// `Some` if the upstream is known to be unavailable. Checks then use their failure mode without waiting.
     fn away(&self) -> Option<UpstreamUnavailable> {
         None
+    }
+
+    /// A handle to the owners' retry window, which follows what the upstream learns of it.
+    fn retry_window(&self) -> RetryWindow {
+        RetryWindow::default()
     }
 
     /// The buffer for sampled keys to report upstream, or `None` if no reports are needed.

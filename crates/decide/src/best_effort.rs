@@ -12,6 +12,7 @@ use leasehold_model::hash::PrehashedMap;
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::RetryWindow;
 use crate::retry_table::{RetryTable, remember};
 
 /// Locks that the counters are spread over. It also keeps a generation small enough to drop within a request.
@@ -81,12 +82,12 @@ struct Counter {
 }
 
 impl BestEffortCounters {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(retry_window: RetryWindow) -> Self {
         Self {
             stripes: (0..STRIPES).map(|_| Mutex::default()).collect(),
             deciding: Mutex::new(()),
             reservations: Mutex::default(),
-            charged_ids: RetryTable::new(),
+            charged_ids: RetryTable::new(retry_window),
         }
     }
 
@@ -321,7 +322,7 @@ mod tests {
     fn a_flood_of_keys_is_bounded_and_frees_no_active_caller() {
         let limit =
             Arc::new(Limit::new(Algorithm::TokenBucket { burst: 1 }, 1, Nanos::from_secs(60)).unwrap());
-        let counters = BestEffortCounters::new();
+        let counters = BestEffortCounters::new(RetryWindow::default());
         let admits = |low| {
             let demand = BestEffortDemand {
                 key: Key { high: 0, low },

@@ -1,21 +1,19 @@
 //! The active rule set, and those that it has just replaced.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep_until};
 
-use crate::Active;
+use crate::{Active, RetryWindow};
 
-/// The default retry window.
-const KEPT_FOR: Duration = Duration::from_secs(60);
 /// The newest sets, which are the last to be thinned out.
 const RECENT: usize = 4;
-/// A set can take many megabytes. Two older sets cover a minute of overrides: one stands for the changes that are arriving,
+/// A set can take many megabytes. Two older sets cover a retry window of overrides: one stands for the changes that are arriving,
 /// while the other expires.
 const REPLACED_MAX: usize = RECENT + 2;
 
@@ -27,11 +25,34 @@ type Replaced<M> = VecDeque<(Instant, Arc<Active<M>>)>;
 pub struct RuleHistory<M> {
     active: ArcSwapOption<Active<M>>,
     replaced: Arc<Mutex<Replaced<M>>>,
+    /// How long a replaced set is kept.
+    retry_window: RetryWindow,
+    /// The one task that frees expired sets. A task for each change would pile up in a long window.
+    expiry: Mutex<Option<AbortHandle>>,
 }
 
 impl<M> Default for RuleHistory<M> {
     fn default() -> Self {
-        Self { active: ArcSwapOption::empty(), replaced: Arc::default() }
+        Self::new(RetryWindow::default())
+    }
+}
+
+impl<M> RuleHistory<M> {
+    /// Keeps each replaced set for the value that `retry_window` has when the set is replaced.
+    #[must_use]
+    pub fn new(retry_window: RetryWindow) -> Self {
+        Self {
+            active: ArcSwapOption::empty(),
+            replaced: Arc::default(),
+            retry_window,
+            expiry: Mutex::default(),
+        }
+    }
+
+    /// A handle to the window that it follows.
+    #[must_use]
+    pub fn retry_window(&self) -> RetryWindow {
+        self.retry_window.clone()
     }
 }
 
@@ -47,24 +68,21 @@ impl<M: Send + Sync + 'static> RuleHistory<M> {
         let mut replaced = self.replaced.lock();
         let old = self.active.swap(Some(next))?;
         drop_expired(&mut replaced);
-        replaced.push_front((Instant::now() + KEPT_FOR, Arc::clone(&old)));
+        replaced.push_front((Instant::now() + self.retry_window.get(), Arc::clone(&old)));
         if replaced.len() > REPLACED_MAX {
             remove_least_useful(&mut replaced);
         }
         // Without a runtime, the memory is freed by a later call.
         if let Ok(runtime) = Handle::try_current() {
-            let replaced = Arc::downgrade(&self.replaced);
-            runtime.spawn(async move {
-                sleep(KEPT_FOR).await;
-                if let Some(replaced) = replaced.upgrade() {
-                    drop_expired(&mut replaced.lock());
-                }
-            });
+            let task = runtime.spawn(free_when_expired(Arc::downgrade(&self.replaced)));
+            if let Some(earlier) = self.expiry.lock().replace(task.abort_handle()) {
+                earlier.abort();
+            }
         }
         Some(old)
     }
 
-    /// The sets that were active in the last minute, newest first.
+    /// The sets that were active within the retry window, newest first.
     #[must_use]
     pub fn replaced(&self) -> Vec<Arc<Active<M>>> {
         let mut replaced = self.replaced.lock();
@@ -105,6 +123,19 @@ fn merge_into_older<M>(replaced: &mut Replaced<M>, index: usize) {
     replaced.remove(index);
 }
 
+/// Ends when no set is left.
+async fn free_when_expired<M>(replaced: Weak<Mutex<Replaced<M>>>) {
+    let next_expiry = || {
+        let replaced = replaced.upgrade()?;
+        let mut replaced = replaced.lock();
+        drop_expired(&mut replaced);
+        replaced.iter().map(|&(until, _)| until).min()
+    };
+    while let Some(at) = next_expiry() {
+        sleep_until(at).await;
+    }
+}
+
 fn drop_expired<M>(replaced: &mut Replaced<M>) {
     let now = Instant::now();
     replaced.retain(|&(until, _)| now < until);
@@ -112,9 +143,12 @@ fn drop_expired<M>(replaced: &mut Replaced<M>) {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use leasehold_limit::KeySecret;
     use leasehold_limit::rules::{RuleBook, parse};
     use leasehold_model::RulesVersion;
+    use tokio::time::sleep;
 
     use super::*;
 
@@ -154,7 +188,7 @@ mod tests {
             sleep(Duration::from_secs(1)).await;
         }
         for (index, at) in replaced_at.into_iter().enumerate() {
-            tokio::time::sleep_until(at + KEPT_FOR - Duration::from_millis(1)).await;
+            sleep_until(at + Duration::from_secs(60) - Duration::from_millis(1)).await;
             let name = format!("d{index}");
             let has_old_file = |rules: &Arc<Active<()>>| rules.book.domains[&*name].source.contains("old");
             assert!(history.replaced().iter().any(has_old_file), "{name}");
@@ -171,5 +205,22 @@ mod tests {
         assert_eq!(Arc::strong_count(&first), 2);
         sleep(Duration::from_secs(2)).await;
         assert_eq!(Arc::strong_count(&first), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_changes_in_a_long_window_leave_six_sets_and_one_task_until_it_ends() {
+        let (history, last) = (RuleHistory::default(), rules(100));
+        history.retry_window().set_seconds(3_600);
+        for next in (1..100).map(rules).chain([Arc::clone(&last), rules(101)]) {
+            history.activate(next);
+            sleep(Duration::from_secs(1)).await;
+        }
+        let tasks = || Handle::current().metrics().num_alive_tasks();
+        assert_eq!((history.replaced().len(), tasks()), (REPLACED_MAX, 1));
+
+        sleep(Duration::from_secs(3_598)).await;
+        assert_eq!(Arc::strong_count(&last), 2);
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!((Arc::strong_count(&last), tasks()), (1, 0));
     }
 }

@@ -8,7 +8,7 @@ use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::{Matched, RuleBook};
 use leasehold_model::{Key, Nanos, WallTime};
 
-use crate::{Readiness, Region, region};
+use crate::{Readiness, Region, RetryWindow, region};
 
 /// The process around an engine. Its methods run for every request, so anything slower than a few atomic operations should
 /// be done once, when the rules change.
@@ -22,6 +22,11 @@ pub trait Host: Send + Sync + 'static {
     /// The rule sets that were active recently, newest first. They answer retries of the requests that they decided.
     fn replaced(&self) -> Vec<Arc<Active<Self::Meters>>> {
         Vec::new()
+    }
+
+    /// How long a request id that was charged during an outage is not charged again. The engine keeps the handle.
+    fn retry_window(&self) -> RetryWindow {
+        RetryWindow::default()
     }
 
     /// The rule set saved before a restart. Until [`Self::active`] is known, proxies are answered

@@ -21,6 +21,7 @@ mod region;
 mod renamed;
 mod reservation;
 mod retry_table;
+mod retry_window;
 mod shaping;
 pub mod sketch;
 pub mod top_keys;
@@ -38,6 +39,7 @@ pub use options::{CheckOptions, Hits, Usage};
 pub use quotas::{CallerLimit, Reserved, RuleUsage, Settlement};
 pub use region::Region;
 pub use reservation::Reservation;
+pub use retry_window::RetryWindow;
 pub use shaping::turn as shaper_turn;
 pub use top_keys::TopKeys;
 

@@ -10,7 +10,7 @@ use leasehold_client::{Clock, KnownRules, LeaseAuthority, NodeStream, SystemCloc
 use leasehold_decide::top_keys::key_samples;
 use leasehold_decide::{
     CheckError, CheckOptions, Decider, Engine, Host, Readiness, Region, Reservation, Reserved, ResetTarget,
-    RuleHistory, RuleUsage, Settlement, TopKeys,
+    RetryWindow, RuleHistory, RuleUsage, Settlement, TopKeys,
 };
 use leasehold_identity::{Credentials, Name};
 use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request};
@@ -89,7 +89,7 @@ impl SharedState {
         let cached = startup.as_ref().and_then(|startup| startup.cached.as_ref());
         let rules_identity = cached.filter(|_| own_rules.is_none()).and_then(KnownRules::identity).cloned();
         let host = EngineHost {
-            rules: RuleHistory::default(),
+            rules: RuleHistory::new(stream.retry_window()),
             metrics: Arc::clone(&metrics),
             readiness_gate: Arc::clone(&readiness_gate),
             key_limit_log: KeyLimitLog::default(),
@@ -286,6 +286,10 @@ impl Host for EngineHost {
 
     fn replaced(&self) -> Vec<Arc<ActiveRules>> {
         self.rules.replaced()
+    }
+
+    fn retry_window(&self) -> RetryWindow {
+        self.rules.retry_window()
     }
 
     fn last_known(&self) -> Option<Arc<ActiveRules>> {

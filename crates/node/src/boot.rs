@@ -123,17 +123,12 @@ pub(crate) fn build_standalone_core(
     let rules = Arc::new(rules.with_clock(authority.shard_clock()));
     let rule_store = RuleStore::Files(Arc::clone(&rules));
     let top_keys = TopKeys::new(config.admin.show_key_values);
-    Ok((Core::new(rule_store, authority, metrics, top_keys, demands_max(bounds)), rules))
+    Ok((Core::new(rule_store, authority, metrics, top_keys, bounds), rules))
 }
 
 /// What a standalone node tells sidecars about itself.
 pub(crate) fn node_info(config: &Config) -> NodeInfo {
     NodeInfo { allows_reset: config.http.reset, ..NodeInfo::default() }
-}
-
-/// The most counters that one request may charge.
-fn demands_max(bounds: Bounds) -> usize {
-    usize::try_from(bounds.items_max).unwrap_or(usize::MAX)
 }
 
 impl From<LoadError> for StartError {

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use leasehold_decide::{
     CheckError, CheckOptions, Decider, Engine, Host, Readiness, Reservation, Reserved, ResetTarget,
-    RuleUsage, Settlement, TopKeys,
+    RetryWindow, RuleUsage, Settlement, TopKeys,
 };
 use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos, RequestId};
 use leasehold_service::{EventLog, KeyLimitLog, ReadinessGate, TrafficLog};
+use leasehold_shard::Bounds;
 
 use crate::admin::stats::StatsCache;
 use crate::authority::NodeAuthority;
@@ -56,15 +57,16 @@ struct EngineHost {
 }
 
 impl<A: NodeAuthority> Core<A> {
-    /// One request may charge at most `demands_max` counters.
+    /// `bounds` are those of the node's shards.
     pub(crate) fn new(
         rule_store: RuleStore,
         authority: A,
         metrics: Arc<Metrics>,
         top_keys: TopKeys,
-        demands_max: usize,
+        bounds: Bounds,
     ) -> Self {
         let rules = Arc::clone(rule_store.in_force());
+        rules.history.retry_window().set_seconds(bounds.retry_window.secs_ceil());
         let authority = Arc::new(authority);
         let readiness_gate = Arc::new(ReadinessGate::closed("starting"));
         let top_keys = Arc::new(top_keys);
@@ -77,6 +79,7 @@ impl<A: NodeAuthority> Core<A> {
             key_limit_log: KeyLimitLog::default(),
             key_bound_alarm: Arc::clone(&key_bound_alarm),
         };
+        let demands_max = usize::try_from(bounds.items_max).unwrap_or(usize::MAX);
         let engine = Engine::new(host, Arc::clone(&authority), demands_max);
         let (started, edge_names) = (clock::boot(), Arc::default());
         let events = Arc::new(EventLog::new(clock::wall()));
@@ -108,6 +111,10 @@ impl Host for EngineHost {
 
     fn replaced(&self) -> Vec<Arc<ActiveRules>> {
         self.rules.history.replaced()
+    }
+
+    fn retry_window(&self) -> RetryWindow {
+        self.rules.history.retry_window()
     }
 
     /// The rules saved before a restart, which answer proxies until any are active.

@@ -25,7 +25,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use leasehold_decide::TopKeys;
 use leasehold_model::NodeId;
-use leasehold_wire::lease::NOT_READY_HEADER;
+use leasehold_wire::lease::{NOT_READY_HEADER, RETRY_WINDOW_HEADER};
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::proto::leasehold::v1::lease_service_server;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -190,6 +190,8 @@ impl<O: Owners> LeaseService<O> {
         let handshake = Handshake::new(Arc::clone(&self.0), allowed_domains, requests, responses);
         leasehold_task::spawn(async { leasehold_task::repolling(pin!(handshake.run(permit))).await });
         let mut response = Response::new(ReceiverStream::new(received));
+        let retry_window = self.0.rules.history.retry_window().get();
+        response.metadata_mut().insert(RETRY_WINDOW_HEADER, retry_window.as_secs().into());
         if !self.0.owners.is_ready() {
             response.metadata_mut().insert(NOT_READY_HEADER, MetadataValue::from_static("true"));
         }

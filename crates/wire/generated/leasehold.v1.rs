@@ -1960,6 +1960,7 @@ pub mod lease_service_client {
         /// The stream ends with OK after Bye, or when the sidecar has closed its side and has all its responses. INVALID_ARGUMENT
         /// names the invalid field. RESOURCE_EXHAUSTED means more than Welcome.asks_max requests are in flight. UNAVAILABLE means
         /// try another node. A node that is not ready sets the response header `leasehold-not-ready`, and may have old rules or none.
+        /// The response header `leasehold-retry-window-seconds` says how long the node remembers a request id. Older nodes omit it.
         pub async fn lease(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::LeaseRequest>,
@@ -2010,6 +2011,7 @@ pub mod lease_service_server {
         /// The stream ends with OK after Bye, or when the sidecar has closed its side and has all its responses. INVALID_ARGUMENT
         /// names the invalid field. RESOURCE_EXHAUSTED means more than Welcome.asks_max requests are in flight. UNAVAILABLE means
         /// try another node. A node that is not ready sets the response header `leasehold-not-ready`, and may have old rules or none.
+        /// The response header `leasehold-retry-window-seconds` says how long the node remembers a request id. Older nodes omit it.
         async fn lease(
             &self,
             request: tonic::Request<tonic::Streaming<super::LeaseRequest>>,

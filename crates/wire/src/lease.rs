@@ -40,6 +40,8 @@ pub const DIRECT_LEVEL: u32 = 3;
 pub const COPIES_LEVEL: u32 = 4;
 /// A response header of a stream whose node was not ready when it began.
 pub const NOT_READY_HEADER: &str = "leasehold-not-ready";
+/// A response header of every stream: the node's retry window in seconds. Older nodes omit it.
+pub const RETRY_WINDOW_HEADER: &str = "leasehold-retry-window-seconds";
 /// Ends the bytes of a replicated [`ShareMap`]. No region has this index.
 const REPLICATED: u8 = u8::MAX;
 

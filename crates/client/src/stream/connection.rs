@@ -15,7 +15,7 @@ use leasehold_model::{NodeId, RequestId};
 use leasehold_placement::ShareMap;
 use leasehold_wire::lease::{
     Answer, COPIES_LEVEL, FEATURE_LEVEL, Hello, KeySample, LeaseProtoError, NAME_BYTES_MAX, NOT_READY_HEADER,
-    RuleSet, StreamRequest, StreamResponse, Welcome,
+    RETRY_WINDOW_HEADER, RuleSet, StreamRequest, StreamResponse, Welcome,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
 use tokio::sync::{mpsc, oneshot};
@@ -268,6 +268,11 @@ async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Conne
     let not_ready = CancellationToken::new();
     if headers.contains_key(NOT_READY_HEADER) {
         not_ready.cancel();
+    }
+    if let Some(seconds) =
+        headers.get(RETRY_WINDOW_HEADER).and_then(|value| value.to_str().ok()?.parse().ok())
+    {
+        shared.retry_window.set_seconds(seconds);
     }
     let asks_max = usize::try_from(welcome.asks_max).unwrap_or(usize::MAX).min(IN_FLIGHT_MAX);
     let (took, assembler) = (begun.elapsed(), RuleSetAssembler::default());

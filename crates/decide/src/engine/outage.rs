@@ -50,9 +50,9 @@ impl BestEffort {
 impl<A: Authority, H: Host> Engine<A, H> {
     pub(super) fn best_effort(&self) -> &BestEffort {
         self.best_effort.get_or_init(|| BestEffort {
-            counters: BestEffortCounters::new(),
+            counters: BestEffortCounters::new(self.host.retry_window()),
             origin: (Instant::now(), Stamp(self.host.wall().0)),
-            paid_from_reserves: RetryTable::new(),
+            paid_from_reserves: RetryTable::new(self.host.retry_window()),
         })
     }
 

@@ -10,7 +10,7 @@ use leasehold_lease::EdgeId;
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::RuleBook;
 
-use super::{StartError, demands_max, durable, from_hex, random, random_secret, shard_bounds};
+use super::{StartError, durable, from_hex, random, random_secret, shard_bounds};
 use crate::StartOptions;
 use crate::authority::ClusterAuthority;
 use crate::config::{ClusterConfig, Config, GossipConfig, check_node_name};
@@ -170,9 +170,8 @@ pub(crate) fn core(
         rules.rule_file_sync.get_or_init(|| Arc::clone(rule_file_sync));
     }
     let rule_store = RuleStore::Cluster { rules: Arc::clone(&rules), cluster };
-    let demands_max = demands_max(shard_bounds(&config.counters));
     let top_keys = TopKeys::new(config.admin.show_key_values);
-    let core = Core::new(rule_store, authority, metrics, top_keys, demands_max);
+    let core = Core::new(rule_store, authority, metrics, top_keys, shard_bounds(&config.counters));
     core.edge_names.insert(inputs.edge, &format!("node {}", inputs.node));
     (core, rules)
 }

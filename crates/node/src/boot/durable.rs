@@ -14,7 +14,7 @@ use leasehold_limit::KeySecret;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::exit_on_fatal_error;
-use super::{StartError, demands_max, load_key_secret, random, shard_bounds};
+use super::{StartError, load_key_secret, random, shard_bounds};
 use crate::authority::ClusterAuthority;
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
@@ -134,8 +134,5 @@ pub(crate) fn core(
     let authority = ClusterAuthority::new(store, Duration::from_millis(config.intake.request_timeout_ms));
     let (rule_store, top_keys) =
         (RuleStore::Files(Arc::clone(&rules)), TopKeys::new(config.admin.show_key_values));
-    Ok((
-        Core::new(rule_store, authority, metrics, top_keys, demands_max(shard_bounds(&config.counters))),
-        rules,
-    ))
+    Ok((Core::new(rule_store, authority, metrics, top_keys, shard_bounds(&config.counters)), rules))
 }

@@ -30,7 +30,7 @@ fn core_within(bounds: Bounds, rules: &str) -> Core<LocalAuthority> {
         LocalAuthority::new(bounds),
         metrics,
         TopKeys::new(true),
-        DEMANDS_MAX,
+        bounds,
     )
 }
 

@@ -5,6 +5,7 @@ mod edges;
 mod leases;
 mod recalls;
 mod regions;
+mod retries;
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -26,8 +26,7 @@ fn standalone_core(keep_attribute_values: bool) -> Core<LocalAuthority> {
     let rules = FileRules::load(Source::File(path), secret, Arc::clone(&metrics), None).expect("valid rules");
     let rule_store = RuleStore::Files(Arc::new(rules));
     let authority = LocalAuthority::new(Bounds::default());
-    let demands_max = 256;
-    Core::new(rule_store, authority, metrics, TopKeys::new(keep_attribute_values), demands_max)
+    Core::new(rule_store, authority, metrics, TopKeys::new(keep_attribute_values), Bounds::default())
 }
 
 /// Leases 40 tokens of a user's counter.
