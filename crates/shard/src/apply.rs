@@ -214,6 +214,7 @@ impl Shard {
         if self.replies_full(tenant, refund.items.len()) {
             return Reply::Refused(Refusal::RepliesFull(tenant));
         }
+        self.withdraw_queued_charges(acquire_id);
         let restored = self.roll_back_conversions(&refund.items, at);
         let credit = |item: &RefundItem| {
             if restored.contains(&item.key) { item.cost } else { self.roll_back_charge(item, at) }

@@ -10,10 +10,10 @@ use leasehold_model::{RequestId, Stamp, TenantId};
 
 use super::event::{Change, Effect, Event};
 use super::export::may_retry_in_other_region;
-use super::hold_key;
+use super::{Replication, hold_key};
 use crate::command::ONLY_COPIES_OF_ONE_REGION;
 use crate::request_ids::refund_ids;
-use crate::{Acquire, CachedReply, LimitSpec, RefundItem, Reply, Shard};
+use crate::{Acquire, CachedReply, LimitSpec, Refund, RefundItem, Reply, Shard};
 
 impl Shard {
     /// Undoes a request that a region with a lower index has applied too, before either knew of the other.
@@ -29,19 +29,48 @@ impl Shard {
             return;
         };
         let (Reply::Acquired(own), Reply::Acquired(other)) = (&own.reply, &theirs.reply) else { return };
-        let charged_at = own.at;
-        if own.admitted != other.admitted || !self.mark_undone(theirs.id, theirs.tenant, at) {
+        let (charged_at, has_same_verdict) = (own.at, own.admitted == other.admitted);
+        // A rollback leaves the unconditional effects, so each kind can have its twin in another region.
+        for (is_unconditional, marked_id) in [(false, Refund::rollback_id(theirs.id)), (true, theirs.id)] {
+            let twins = effects.iter().enumerate().filter(|(_, effect)| {
+                effect.units > 0 && effect.spec.limit.operation().is_unconditional() == is_unconditional
+            });
+            let is_applied_twice = has_same_verdict
+                || twins.clone().all(|(_, effect)| effect.spec.limit.operation().is_report_or_refund());
+            if twins.clone().count() == 0
+                || !is_applied_twice
+                || !self.mark_undone(marked_id, theirs.tenant, at)
+            {
+                continue;
+            }
+            for (index, effect @ Effect { key, spec, units, .. }) in twins {
+                if effect.is_refund() {
+                    self.cancel_pending_credit(*key, charged_at);
+                    // Only what both regions credited was credited twice.
+                    let credited = self.most_credited_by(from, theirs.id, index).unwrap_or(u64::MAX);
+                    self.undo_credit(*key, spec, credited.min(*units), at);
+                } else {
+                    self.roll_back_charge(&RefundItem { key: *key, cost: *units, charged_at }, at);
+                }
+            }
+        }
+    }
+
+    /// Takes the charges that are being rolled back out of the queued replies to `id`. A peer that has yet to get the reply
+    /// then keeps its own attempt.
+    pub(crate) fn withdraw_queued_charges(&mut self, id: RequestId) {
+        if self.cached_reply(id).is_none() {
             return;
         }
-        for (index, effect) in effects.iter().enumerate().filter(|(_, effect)| effect.units > 0) {
-            let Effect { key, spec, units, .. } = effect;
-            if effect.is_refund() {
-                self.cancel_pending_credit(*key, charged_at);
-                // Only what both regions credited was credited twice.
-                let credited = self.most_credited_by(from, theirs.id, index).unwrap_or(u64::MAX);
-                self.undo_credit(*key, spec, credited.min(*units), at);
-            } else {
-                self.roll_back_charge(&RefundItem { key: *key, cost: *units, charged_at }, at);
+        let Replication { links, staged_events, .. } = &mut self.replication;
+        let is_reply = |event: &&mut Event| event.reply_id() == Some(id);
+        let queued = links.iter_mut().filter_map(|link| link.send_window.iter_mut().rfind(is_reply));
+        for event in queued.chain(staged_events.iter_mut().rfind(is_reply)) {
+            let Change::Reply { effects, .. } = &mut event.change else { continue };
+            for effect in
+                effects.iter_mut().filter(|effect| !effect.spec.limit.operation().is_unconditional())
+            {
+                effect.units = 0;
             }
         }
     }
@@ -129,7 +158,7 @@ impl Shard {
 
     /// Whether the charge of the acquire `id` is another region's to roll back.
     pub(crate) fn is_charged_in_other_region(&self, id: RequestId) -> bool {
-        self.cached_reply(undone_marker_id(id)).is_some()
+        self.cached_reply(undone_marker_id(Refund::rollback_id(id))).is_some()
             || (self.cached_reply(peer_reply_id(id)).is_some() && self.cached_reply(id).is_none())
     }
 }

@@ -1,8 +1,9 @@
 //! The replicated state of the event streams to and from one peer. The *window* holds the oldest
 //! unacknowledged events.
 //!
-//! Invariant: an event in the window may have been sent, so it never changes. Events behind it are merged per counter, which
-//! bounds the memory of a long partition by the number of counters.
+//! Invariant: an event in the window may have been sent, so it never changes, except that a rollback takes its charges out of
+//! a `Reply`. The peer may apply either form of that. Events behind the window are merged per counter, which bounds the memory of
+//! a long partition by the number of counters.
 //!
 //! An event is one change to a counter. A `Credit` is a refund, and a `Rollback` undoes the charge of a request
 //! that another shard refused. A `Reply` copies a cached reply to the peer. When regions reset a counter

@@ -1,5 +1,7 @@
 //! Peers under adversarial delivery: every order of a few steps, and long random schedules with one-way partitions.
 
+mod rollbacks;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use leasehold_limit::{Algorithm, Consistency, Limit, Operation, RegionCopy, TokenRequest, Window};
