@@ -15,6 +15,7 @@ mod event;
 mod export;
 mod guard;
 mod import;
+mod late_credit;
 mod link;
 mod refusals;
 mod reservation;

@@ -6,12 +6,11 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use leasehold_limit::{Algorithm, Operation, Outstanding, State, TokenRequest};
+use leasehold_limit::{Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::codec::codec;
 use super::event::{Change, Charge, Event};
-use super::import::DELAYED;
 use crate::{LimitSpec, RefundItem, Shard};
 
 /// How long a local refund waits for its charge: twice the default lifetime of a lease.
@@ -137,7 +136,14 @@ impl Shard {
     }
 
     /// Credits another region's refund or reset, and keeps the rest for the charges that are still on their way.
-    pub(super) fn import_credit(&mut self, event: &Event, units: u64, at: Stamp) {
+    /// Only a reset knows its `oldest_charge`.
+    pub(super) fn import_credit(
+        &mut self,
+        event: &Event,
+        units: u64,
+        oldest_charge: Option<Stamp>,
+        at: Stamp,
+    ) {
         let is_refund = event.spec.limit.operation() == Operation::Refund;
         let fraction = self.fraction_cleared_by(event.key, &event.spec, units, at).filter(|_| is_refund);
         // A later refund may have credited this one's charge. This one then has to offset that refund's charge instead.
@@ -145,10 +151,12 @@ impl Shard {
         let latest = known
             .filter(|other| !other.has_expired(at))
             .fold(event.at, |latest, other| latest.max(other.refunded_at));
-        let credited = if is_refund && self.must_spare_newer_usage(event, at) {
-            self.credit_until(event.key, &event.spec, units, latest, at)
-        } else {
-            self.credit(event.key, &event.spec, units, at)
+        let credited = match self.newer_usage_to_credit(event, oldest_charge, at) {
+            Some(newer_max) => {
+                let older = self.credit_until(event.key, &event.spec, units, latest, at);
+                older + self.credit(event.key, &event.spec, newer_max.min(units - older), at)
+            }
+            None => self.credit(event.key, &event.spec, units, at),
         };
         self.log_credit_for_reservations(event.key, &event.spec, units, at);
         let rest = if units == u64::MAX { 0 } else { units - credited };
@@ -158,29 +166,6 @@ impl Shard {
         }
         self.keep_pending_credit(event.key, credit, credited, at);
         self.keep_rest_of_token(event.key, credit, fraction, at);
-    }
-
-    /// Whether a late refund could make a strict limit admit too much. Its charge expires before newer ones, or already has.
-    fn must_spare_newer_usage(&self, event: &Event, at: Stamp) -> bool {
-        event.spec.limit.is_strict()
-            && at.since(event.at) > DELAYED
-            && matches!(
-                self.read_counter(event.key, &event.spec, at).0.algorithm(),
-                Algorithm::SlidingLog | Algorithm::SlidingCounter
-            )
-    }
-
-    /// As [`Self::credit`], but leaves the usage that outlasts a charge made at `until`.
-    fn credit_until(&mut self, key: Key, spec: &LimitSpec, units: u64, until: Stamp, at: Stamp) -> u64 {
-        self.change_counter(key, spec, at, |limit, state, out| {
-            let (expiry, mut rest) = (limit.charge_expiry(1, until), units);
-            for (charged_at, _) in limit.charges(state, at, out.units()).into_iter().rev() {
-                if rest > 0 && limit.charge_expiry(1, charged_at) <= expiry {
-                    rest -= limit.refund_with_leases(state, at, rest, charged_at, out);
-                }
-            }
-            units - rest
-        })
     }
 
     /// If a refund of `units` clears a bucket's usage, and its last token finds less than half a token to credit: the time
@@ -277,6 +262,9 @@ impl Shard {
             }
         }
         self.store_credits(key, credits, at);
+        if since == UNDONE_CREDIT_SINCE && units > 0 {
+            self.log_undone_credit(key, spec, units, at);
+        }
     }
 
     /// Removes up to `units` of usage, and returns how many.

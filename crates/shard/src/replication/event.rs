@@ -284,6 +284,8 @@ impl Frame {
             shift(&mut event.at);
             if let Change::Charge { charge: Charge { since: stamp, .. } }
             | Change::Credit { reserved_at: Some(stamp), .. }
+            | Change::Reset { total: ResetTotal { oldest_charge: Some(stamp), .. }, .. }
+            | Change::ResetTotal { total: ResetTotal { oldest_charge: Some(stamp), .. } }
             | Change::Rollback { charged_at: stamp, .. } = &mut event.change
             {
                 shift(stamp);

@@ -121,7 +121,7 @@ impl Shard {
             }
             &Change::Credit { units, .. } => {
                 self.undo_duplicate_settlement(from, event, at);
-                self.import_credit(event, units, at);
+                self.import_credit(event, units, None, at);
             }
             // A shaper takes no credit, and only a shadow rule has concurrent charges.
             Change::Reset { .. } if matches!(spec.limit.algorithm(), Algorithm::Shaper { .. }) => {

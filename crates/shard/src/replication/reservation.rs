@@ -62,7 +62,7 @@ impl LimitSpec {
     }
 
     /// A sliding log that is stored wherever a counter under this limit is.
-    fn side_log(&self, n: u64, period: Nanos) -> Self {
+    pub(super) fn side_log(&self, n: u64, period: Nanos) -> Self {
         let log = Limit::new(Algorithm::SlidingLog, n, period.max(Nanos(1))).expect("the period is not zero");
         // Even beside a strict limit, each region decides on this log by what has reached it, without claims.
         let copy = self

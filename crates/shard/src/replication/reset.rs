@@ -30,6 +30,8 @@ pub(super) struct ResetTotal {
     pub(super) until: Stamp,
     /// The latest reset. Reservations from before it have nothing left to credit.
     pub(super) at: Stamp,
+    /// The date of the oldest usage that they removed.
+    pub(super) oldest_charge: Option<Stamp>,
 }
 
 /// Orders a counter's resets. It is greater than that of every reset that its region knew of.
@@ -54,7 +56,7 @@ pub(super) struct Resets {
     uncleared: u64,
 }
 
-codec!(ResetTotal { units, until, at });
+codec!(ResetTotal { units, until, at, oldest_charge });
 codec!(ResetId { at, region });
 codec!(Resets { total, spec, latest, seen, corrections, uncleared });
 
@@ -77,9 +79,13 @@ impl Resets {
 
     /// Merges a total, and returns the units that it clears beyond those known here.
     fn merge(&mut self, other: ResetTotal) -> u64 {
-        let ResetTotal { units, until, at } = self.total;
-        self.total =
-            ResetTotal { units: units.max(other.units), until: until.max(other.until), at: at.max(other.at) };
+        let ResetTotal { units, until, at, oldest_charge } = self.total;
+        self.total = ResetTotal {
+            units: units.max(other.units),
+            until: until.max(other.until),
+            at: at.max(other.at),
+            oldest_charge: oldest_charge.into_iter().chain(other.oldest_charge).min(),
+        };
         u64::try_from(self.total.units - units).unwrap_or(u64::MAX)
     }
 }
@@ -100,9 +106,15 @@ impl Shard {
             let (region, units) = (self.replication.own_region(), self.refundable_usage(key, &spec, at));
             // Usage that was already credited here, although its charges are still on their way from other regions.
             let yet_to_arrive = self.pending_remote_credit(key, at);
+            let oldest_charge = self.oldest_charge(key, &spec, at);
             let resets = self.resets(key, &spec, at);
             let until = spec.limit.charge_expiry(units, at);
-            resets.merge(ResetTotal { units: resets.total.units.saturating_add(units.into()), until, at });
+            resets.merge(ResetTotal {
+                units: resets.total.units.saturating_add(units.into()),
+                until,
+                at,
+                oldest_charge,
+            });
             let (total, id) =
                 (resets.total, ResetId { at: at.max(resets.latest.at.after(Nanos(1))), region });
             resets.seen = total.units.saturating_sub(yet_to_arrive);
@@ -122,7 +134,7 @@ impl Shard {
             && self.replication.resets.len() < RECORDS_MAX
         {
             // The counter's limit is unknown here, and with it whether takeovers have charged it.
-            let total = ResetTotal { units: 0, until, at };
+            let total = ResetTotal { until, at, ..ResetTotal::default() };
             self.replication.resets.insert(unused_key(key), Resets { total, ..Resets::default() });
         }
     }
@@ -163,7 +175,7 @@ impl Shard {
         let correction = saturate(i128::from(sent) + cleared_by_others + i128::from(undone));
         let (id, until) = (resets.latest, resets.total.until);
         self.undo_credit(key, spec, undone, at);
-        self.apply_event(from, &credit_event(key, spec, units, event.at), at);
+        self.credit_reset(from, event, units, total, at);
         if correction > sent {
             self.export(key, spec, at, Change::ResetCorrection { id, units: correction, until });
             self.add_correction(own, event, (id, correction), at);
@@ -199,7 +211,14 @@ impl Shard {
     /// Credits what a corrected total clears beyond the one known here.
     pub(super) fn raise_reset_total(&mut self, from: usize, event: &Event, total: ResetTotal, at: Stamp) {
         let units = self.resets(event.key, &event.spec, event.at).merge(ResetTotal { at: event.at, ..total });
-        self.apply_event(from, &credit_event(event.key, &event.spec, units, event.at), at);
+        self.credit_reset(from, event, units, total, at);
+    }
+
+    /// Credits the `units` of `total` that no earlier event has cleared here.
+    fn credit_reset(&mut self, from: usize, event: &Event, units: u64, total: ResetTotal, at: Stamp) {
+        let credit = credit_event(event.key, &event.spec, units, event.at);
+        self.record_in_guard(from, &credit);
+        self.import_credit(&credit, units, total.oldest_charge, at);
     }
 
     /// Sums up this region's stream to `peer`, from `position` on: the events in the send window, the backlog that
