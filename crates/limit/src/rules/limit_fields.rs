@@ -335,9 +335,15 @@ impl LimitFields {
             }
             (Some(_), _, _) => "only calendar windows follow a zone",
         };
-        let fix = "leave it out, or use algorithm: fixed_window with minute, hour, day, week, month or year";
         // An override inherits the zone, so a conflict is reported at its rate.
-        let field = if from.get("zone").is_some() { "zone" } else { "limit" };
+        let (field, fix) = if from.get("zone").is_some() {
+            (
+                "zone",
+                "leave it out, or use algorithm: fixed_window with minute, hour, day, week, month or year",
+            )
+        } else {
+            ("limit", "the rule has a zone, so write a limit per minute, hour, day, week, month or year")
+        };
         report.add(from.position(field), &from.path(field), message, fix);
         false
     }

@@ -62,7 +62,7 @@ fn an_override_fits_the_algorithm() {
 fn an_override_keeps_the_zone_in_mind() {
     override_with(
         "limit: quota, values: [acme], set: { limit: 9/24h }",
-        "8:51: overrides[1].set.limit: windows of a duration begin at multiples of it since 1970 and follow no zone; leave it out, or use algorithm: fixed_window with minute, hour, day, week, month or year",
+        "8:51: overrides[1].set.limit: windows of a duration begin at multiples of it since 1970 and follow no zone; the rule has a zone, so write a limit per minute, hour, day, week, month or year",
     );
 }
 
