@@ -31,6 +31,19 @@ fn usage_is_recorded_and_answered_as_blocked() {
 }
 
 #[test]
+fn a_block_that_expires_into_another_has_no_retry_time() {
+    let in_file = "overrides: [{ limit: r0, values: [a], set: blocked }]\n";
+    for text in [rules(&["limit: blocked"]), rules(&["limit: 100/day"]) + in_file] {
+        simulate(async {
+            let world = World::new(1, 1, &text);
+            world.set_override_for("a", "blocked", Some(60));
+            let retry = world.send(0, &Call::check("a", 1)).await.retry_after();
+            assert_eq!(retry, Some(RetryAfter::Never), "{text}");
+        });
+    }
+}
+
+#[test]
 fn a_block_that_expires_has_a_retry_time() {
     simulate(async {
         let world = World::new(1, 1, &rules(&["limit: 100/day, caller_limit: true"]));

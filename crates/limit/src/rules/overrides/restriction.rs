@@ -23,7 +23,7 @@ impl Restriction {
             && limit.cap() <= next.cap()
             && limit.block_for().is_none()
             && !matches!(limit.algorithm(), Algorithm::Shaper { .. });
-        (is_lower || is_blocked(limit)).then(|| Self {
+        (is_lower || (is_blocked(limit) && !is_blocked(next))).then(|| Self {
             limit: Arc::new(limit.clone()),
             next: next.clone(),
             end_ms,
