@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
@@ -11,6 +12,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{Active, RetryWindow};
 
+/// Settlements tell by the replaced sets that the regions have just changed, so a short retry window does not apply.
+const KEPT_MIN: Duration = Duration::from_secs(60);
 /// The newest sets, which are the last to be thinned out.
 const RECENT: usize = 4;
 /// A set can take many megabytes. Two older sets cover a retry window of overrides: one stands for the changes that are arriving,
@@ -38,7 +41,7 @@ impl<M> Default for RuleHistory<M> {
 }
 
 impl<M> RuleHistory<M> {
-    /// Keeps each replaced set for the value that `retry_window` has when the set is replaced.
+    /// Keeps each replaced set for the value that `retry_window` has when the set is replaced, and at least a minute.
     #[must_use]
     pub fn new(retry_window: RetryWindow) -> Self {
         Self {
@@ -68,7 +71,7 @@ impl<M: Send + Sync + 'static> RuleHistory<M> {
         let mut replaced = self.replaced.lock();
         let old = self.active.swap(Some(next))?;
         drop_expired(&mut replaced);
-        replaced.push_front((Instant::now() + self.retry_window.get(), Arc::clone(&old)));
+        replaced.push_front((Instant::now() + self.retry_window.get().max(KEPT_MIN), Arc::clone(&old)));
         if replaced.len() > REPLACED_MAX {
             remove_least_useful(&mut replaced);
         }
@@ -82,7 +85,7 @@ impl<M: Send + Sync + 'static> RuleHistory<M> {
         Some(old)
     }
 
-    /// The sets that were active within the retry window, newest first.
+    /// The replaced sets that are still kept, newest first.
     #[must_use]
     pub fn replaced(&self) -> Vec<Arc<Active<M>>> {
         let mut replaced = self.replaced.lock();
@@ -143,8 +146,6 @@ fn drop_expired<M>(replaced: &mut Replaced<M>) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use leasehold_limit::KeySecret;
     use leasehold_limit::rules::{RuleBook, parse};
     use leasehold_model::RulesVersion;
