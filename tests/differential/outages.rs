@@ -31,6 +31,12 @@ async fn with_full_shares_under(regions: usize, rng: &mut Rng, text: &str) -> Wo
     world
 }
 
+/// No node commits, or reaches any leader.
+fn stop_cluster(world: &World) {
+    world.cluster.commit_ms.store(1_000_000, Relaxed);
+    world.cluster.cut.lock().extend((0..3).flat_map(|from| (0..3).map(move |to| (from, to))));
+}
+
 /// A cluster that commits nothing, and one of its processes.
 async fn outage(rng: &mut Rng, fields: &[&str]) -> (World, usize) {
     let world = with_full_shares(rng.pick(&[1, 1, 3]), rng, fields).await;
@@ -81,8 +87,7 @@ fn a_reserve_that_has_a_token_does_not_open_a_used_up_best_effort_limit() {
         let rule = "limit: 60/10min, on_unavailable: best_effort, max_overshoot: 0.5, edges: 6";
         let (world, process) = (with_full_shares(1, &mut rng, &[rule]).await, rng.index(6));
         assert!(world.send(process, &Call::check("a", 60)).await.is_allowed());
-        world.cluster.commit_ms.store(1_000_000, Relaxed);
-        world.cluster.cut.lock().extend((0..3).flat_map(|from| (0..3).map(move |to| (from, to))));
+        stop_cluster(&world);
 
         let mut admitted = 0;
         for _ in 0..50 {
@@ -184,8 +189,7 @@ fn a_best_effort_count_has_a_retried_request_once() {
         let mut retries_pass = true;
         for attempt in 0..4 {
             if attempt == attempts_before {
-                world.cluster.commit_ms.store(1_000_000, Relaxed);
-                world.cluster.cut.lock().extend((0..3).flat_map(|from| (0..3).map(move |to| (from, to))));
+                stop_cluster(&world);
             }
             let answer = match kind {
                 "check" => call.send(process).await,
@@ -317,5 +321,51 @@ fn a_best_effort_count_has_a_report_before_its_timeout() {
         pause(5_000).await;
         let used = Call::check("a", 0).used(&world.processes[owner]).await[0].0;
         expect(admitted == 4 && (1_200..1_300).contains(&used), (admitted, used, beside, has_ids, process))
+    });
+}
+
+#[test]
+fn best_effort_credits_nothing_that_the_owner_did_not() {
+    sweep(48, async |mut rng| {
+        let rule =
+            format!("limit: 10/day, algorithm: {}, on_unavailable: best_effort", rng.pick(&ALGORITHMS));
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[&rule]));
+        let (here, kind) = (
+            rng.index(6),
+            rng.pick(&["refused", "refused in the outage", "settled elsewhere", "reset", "refunded"]),
+        );
+        let (process, elsewhere) = (&world.processes[here], &world.processes[(here + 1) % 6]);
+        let with_id = Call { id: Some(1), ..Call::check("a", 4) };
+
+        if kind == "refused in the outage" {
+            world.send(here, &Call::check("a", 10)).await;
+            stop_cluster(&world);
+            world.send(here, &with_id.clone().hurried()).await;
+            world.send(here, &with_id.hurried().recording(Usage::Refund)).await;
+        } else if matches!(kind, "refused" | "refunded") {
+            world.send(here, &Call::check("a", if kind == "refused" { 10 } else { 6 })).await;
+            world.send(here, &with_id).await;
+            world.send(here, &with_id.recording(Usage::Refund)).await;
+        } else {
+            let id =
+                Call::check("a", 4).reserve(process).await.expect("an answer").reservation.expect("it fits");
+            if kind == "reset" {
+                Call::check("a", 0).reset(process).await;
+                world.send(here, &Call::check("a", 4)).await;
+            } else {
+                elsewhere.settle(&id, Settlement::new(Some(4), &[]), None).await.expect("an answer");
+            }
+            world.send(here, &Call::check("a", 6)).await;
+            process.settle(&id, Settlement::new(Some(0), &[]), None).await.expect("an answer");
+        }
+        pause(100).await;
+        stop_cluster(&world);
+        let mut admitted = 0;
+        for id in 2..12 {
+            let next = Call { id: Some(id), ..Call::check("a", 1).hurried() };
+            admitted += u64::from(world.send(here, &next).await.is_allowed());
+        }
+
+        expect(admitted == if kind == "refunded" { 4 } else { 0 }, (kind, admitted, rule))
     });
 }

@@ -49,10 +49,12 @@ pub(crate) struct BestEffortCounters {
     stripes: Vec<Mutex<Stripe>>,
     /// Makes a decision over several stripes atomic. Taken only while an owner is unreachable.
     deciding: Mutex<()>,
-    /// A recent and an older generation, by hold and by the half of the key that all regions' copies share.
+    /// A recent and an older generation, by the half of the key that all regions' copies share, and by hold.
     reservations: Mutex<[BTreeMap<(u64, u64), Estimate>; 2]>,
     /// The demands with an id that were charged.
     charged_ids: RetryTable<RetryKey, ()>,
+    /// Whether a check under this id was refused, and nothing was charged to the counter under it since.
+    refused_ids: RetryTable<(RequestId, Key), bool>,
 }
 
 /// What an open reservation charged to a local counter.
@@ -62,6 +64,10 @@ struct Estimate {
     charged_at: Stamp,
     is_unreported: bool,
 }
+
+/// What a settlement credited to a local counter, as the demand that charges it again.
+#[derive(Debug)]
+pub(crate) struct Credit(BestEffortDemand);
 
 /// Two generations approximate least-recently-used order: using a counter moves it to `recent`.
 #[derive(Debug, Default)]
@@ -87,7 +93,8 @@ impl BestEffortCounters {
             stripes: (0..STRIPES).map(|_| Mutex::default()).collect(),
             deciding: Mutex::new(()),
             reservations: Mutex::default(),
-            charged_ids: RetryTable::new(retry_window),
+            charged_ids: RetryTable::new(retry_window.clone()),
+            refused_ids: RetryTable::new(retry_window),
         }
     }
 
@@ -120,8 +127,11 @@ impl BestEffortCounters {
         let admitted = admitted && all_admit(demands, &decisions);
         for (demand, decision) in demands.iter().zip(&mut decisions) {
             let charge = admitted || demand.operation.is_unconditional();
-            if (charge || decision.allowed) && !self.is_retry(demand, now) {
-                let cost = if charge { demand.cost } else { 0 };
+            if self.is_retry(demand, now) {
+                continue;
+            }
+            if charge || decision.allowed {
+                let cost = if charge { self.effective_cost(demand, now) } else { 0 };
                 *decision = self.with_counter(demand, now, |counter| {
                     let decision = counter.perform(demand.operation, cost, now);
                     if demand.operation != Operation::Refund {
@@ -131,10 +141,12 @@ impl BestEffortCounters {
                     }
                     decision
                 });
-                if charge && (decision.allowed || demand.operation.is_unconditional()) {
-                    self.remember_id(demand, now);
-                }
             }
+            self.remember_id(
+                demand,
+                charge && (decision.allowed || demand.operation.is_unconditional()),
+                now,
+            );
         }
         decisions
     }
@@ -160,10 +172,23 @@ impl BestEffortCounters {
         demand.retry_key().and_then(|key| self.charged_ids.get(&key, now)).is_some()
     }
 
-    fn remember_id(&self, demand: &BestEffortDemand, now: Stamp) {
-        if let Some(key) = demand.retry_key().filter(|_| demand.cost > 0) {
+    fn remember_id(&self, demand: &BestEffortDemand, is_charged: bool, now: Stamp) {
+        let Some(key @ ((id, _), ..)) = demand.retry_key().filter(|_| demand.cost > 0) else { return };
+        if is_charged {
             self.charged_ids.insert(key, (), now);
         }
+        if demand.operation != Operation::Refund && is_charged == self.was_refused(demand, now) {
+            self.refused_ids.insert((id, demand.key), !is_charged, now);
+        }
+    }
+
+    fn was_refused(&self, demand: &BestEffortDemand, now: Stamp) -> bool {
+        demand.id.and_then(|(id, _)| self.refused_ids.get(&(id, demand.key), now)) == Some(true)
+    }
+
+    /// As at an owner, a refund under the id of a refused check credits nothing.
+    fn effective_cost(&self, demand: &BestEffortDemand, now: Stamp) -> u64 {
+        if demand.operation == Operation::Refund && self.was_refused(demand, now) { 0 } else { demand.cost }
     }
 
     /// Records what an owner or a lease charged to a request that began at `started`.
@@ -171,16 +196,14 @@ impl BestEffortCounters {
         let BestEffortDemand { limit, operation, .. } = demand;
         // `Report` charges without a limit check, because the request is already decided.
         let (operation, cost) = if operation.is_unconditional() {
-            (*operation, demand.cost)
+            (*operation, self.effective_cost(demand, now))
         } else {
             (Operation::Report, decided.granted)
         };
         if self.is_retry(demand, now) {
             return;
         }
-        if cost > 0 {
-            self.remember_id(demand, now);
-        }
+        self.remember_id(demand, cost > 0, now);
         self.with_counter(demand, now, |counter| {
             let is_latest = counter.charged_at <= started;
             let left = decided.remaining.saturating_sub(counter.unreported);
@@ -202,27 +225,43 @@ impl BestEffortCounters {
 
     /// Remembers that `demand` was charged as the estimate of a reservation.
     pub(crate) fn reserved(&self, demand: BestEffortDemand, hold: u64, is_unreported: bool, now: Stamp) {
-        let key = (hold, demand.key.high);
+        let key = (demand.key.high, hold);
         remember(&self.reservations, key, Estimate { demand, charged_at: now, is_unreported });
     }
 
-    /// Replaces an estimate by the real cost, once, if this process made the reservation.
-    pub(crate) fn settle(&self, key: Key, hold: u64, cost: u64, now: Stamp) {
-        let open = self.reservations.lock().iter_mut().find_map(|open| open.remove(&(hold, key.high)));
-        let Some(Estimate { demand, charged_at, is_unreported }) = open else { return };
-        self.with_counter(&demand, now, |counter| {
-            let unused = demand.cost.saturating_sub(cost);
-            let credited = counter.limit.refund(&mut counter.state, now, unused, charged_at);
+    /// Replaces an estimate by the real cost, once, if this process made the reservation. Returns the credit, if the owner had the
+    /// estimate too.
+    pub(crate) fn settle(&self, key: Key, hold: u64, cost: u64, now: Stamp) -> Option<Credit> {
+        let open = self.reservations.lock().iter_mut().find_map(|open| open.remove(&(key.high, hold)));
+        let Estimate { demand, charged_at, is_unreported } = open?;
+        let credited = self.with_counter(&demand, now, |counter| {
+            // A bucket's own count of its refund is rounded down.
+            let (unused, used) = (demand.cost.saturating_sub(cost), counter.usage(now));
+            counter.limit.refund(&mut counter.state, now, unused, charged_at);
+            let credited = used.saturating_sub(counter.usage(now));
             let excess = cost.saturating_sub(demand.cost);
             counter.perform(Operation::Report, excess, now);
             if is_unreported {
                 counter.unreported = counter.unreported.saturating_add(excess).saturating_sub(credited);
             }
+            credited
         });
+        let operation = Operation::Import(charged_at);
+        (!is_unreported).then_some(Credit(BestEffortDemand { operation, cost: credited, ..demand }))
     }
 
+    /// Undoes the credit for a reservation that its owner found closed, as after a settlement elsewhere.
+    pub(crate) fn revoke(&self, Credit(demand): &Credit, now: Stamp) {
+        self.with_counter(demand, now, |counter| counter.perform(demand.operation, demand.cost, now));
+    }
+
+    /// Resets a counter. Its open reservations then count as too old for a credit.
     pub(crate) fn forget(&self, key: Key) {
         self.stripe(key).remove(key);
+        for open in self.reservations.lock().iter_mut() {
+            let of_counter = open.range_mut((key.high, 0)..=(key.high, u64::MAX));
+            of_counter.for_each(|(_, estimate)| estimate.charged_at = Stamp::ZERO);
+        }
     }
 
     fn with_counter<T>(
@@ -297,6 +336,10 @@ impl Counter {
             self.charged_at = self.charged_at.max(now);
         }
         self.limit.perform(operation, &mut self.state, now, TokenRequest::exactly(cost), Outstanding::NONE)
+    }
+
+    fn usage(&mut self, now: Stamp) -> u64 {
+        self.perform(Operation::Inspect, 0, now).remaining
     }
 
     /// Whether it admits `cost` units under any operation, and without a wait.

@@ -94,19 +94,25 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 "it was altered, or comes from another cluster; send the id that reserve returned",
             ));
         }
-        for part in &reservation.parts {
-            if let (Some(local), Some(Operation::Settle { hold, cost })) =
-                (self.best_effort.get(), operation(part))
-            {
-                local.counters.settle(part.key, hold, cost, local.stamp(Instant::now()));
-            }
-        }
+        let settle_locally = |(key, operation)| {
+            let (local, Operation::Settle { hold, cost }) = (self.best_effort.get()?, operation) else {
+                return None;
+            };
+            Some((local, local.counters.settle(key, hold, cost, local.stamp(Instant::now()))?))
+        };
+        let operations = reservation.parts.iter().filter_map(|part| Some((part.key, operation(part)?)));
+        let local_credits: Vec<_> = operations.map(settle_locally).collect();
         if reservation.is_unsigned() {
             return Ok(reservation.parts.iter().filter_map(operation).map(|_| false).collect());
         }
         let demands = demands_for(&reservation.parts, operation, &domain.secret, active.region.as_ref());
         let deadline = self.timing(&CheckOptions::within(budget)).deadline;
         let were_open = apply(&*self.authority, &demands, deadline).await;
+        for (credit, was_open) in local_credits.iter().zip(were_open.iter().flatten()) {
+            if let (Some((local, credit)), false) = (credit, was_open) {
+                local.counters.revoke(credit, local.stamp(Instant::now()));
+            }
+        }
         let has_moved =
             |part| current_counter(active.region.as_ref(), part).is_some_and(|(key, _)| key != part.key);
         if let Ok(were_open) = &were_open
