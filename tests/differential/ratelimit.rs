@@ -7,7 +7,7 @@ use leasehold_decide::Hits::{self, Negative, OfDescriptor};
 use leasehold_limit::check::{Answer, RuleAnswer, Source};
 
 use crate::world::{Call, World, pause};
-use crate::{expect, simulate, sweep, sweep_with};
+use crate::{Rng, expect, simulate, sweep, sweep_with};
 
 /// The user `b` has a small limit.
 pub(crate) fn file(n: u64, unit: &str) -> String {
@@ -181,5 +181,64 @@ fn a_hit_beside_a_zero_or_negative_one_gets_the_leased_tokens() {
 
         let remaining = world.remaining("a").await;
         expect(is_allowed && remaining == [left], (place, call, is_allowed, remaining))
+    });
+}
+
+/// A file that fails closed. It has a daily limit for each of these users, with further fields.
+fn failing_closed(regions: usize, rng: &mut Rng, limits: &[(&str, u64, &str)]) -> World {
+    let descriptors = limits.iter().map(|(user, n, fields)| {
+        format!("  - {{ key: user, value: {user}, rate_limit: {{ unit: day, requests_per_unit: {n} }}, {fields} }}\n")
+    });
+    let text =
+        format!("domain: api\non_unavailable: deny\ndescriptors:\n{}", descriptors.collect::<String>());
+    World::new(regions, rng.below(u64::MAX), &text)
+}
+
+/// The quota of `b` is used up, and that of `c` lets a burst go on to the limit of `a`, which is 20.
+async fn burst_beside_a_used_up_quota(
+    regions: usize,
+    rng: &mut Rng,
+    cut: &[(usize, usize)],
+) -> (bool, usize) {
+    let limits = [("a", 20, ""), ("b", 1, "quota_mode: true"), ("c", 1_000, "quota_mode: true")];
+    let (world, process, is_hurried) = (failing_closed(regions, rng, &limits), rng.index(6), rng.one_in(2));
+    world.send(process, &Call::check("b", 1)).await;
+    world.cluster.cut.lock().extend(cut);
+    let call = Call { second: Some(("b", 1)), third: Some("c"), ..Call::check("a", 1) };
+    let call = if is_hurried { call.hurried() } else { call };
+    let answers = join_all((0..50).map(|_| world.send(process, &call))).await;
+    (is_hurried, answers.iter().filter(|answer| answer.is_allowed()).count())
+}
+
+#[test]
+fn a_used_up_quota_opens_no_limit_that_waits_for_other_regions() {
+    sweep(40, async |mut rng| {
+        let (is_hurried, admitted) = burst_beside_a_used_up_quota(3, &mut rng, &[]).await;
+        expect(admitted == 20 || (is_hurried && admitted < 20), (is_hurried, admitted))
+    });
+}
+
+#[test]
+fn a_used_up_quota_opens_no_limit_whose_owner_is_late() {
+    sweep(60, async |mut rng| {
+        let regions = rng.pick(&[1, 3]);
+        let (is_hurried, admitted) = burst_beside_a_used_up_quota(regions, &mut rng, &[(0, 1), (1, 0)]).await;
+        expect(admitted <= 20, (regions, is_hurried, admitted))
+    });
+}
+
+#[test]
+fn a_hit_waits_for_other_regions_beside_any_other_descriptor() {
+    sweep(40, async |mut rng| {
+        let (process, other) = (rng.index(6), rng.pick(&["", "shadow_mode: true"]));
+        let world = failing_closed(3, &mut rng, &[("a", 2, ""), ("b", 1_000, other)]);
+        let (call, mut verdicts) = (Call { second: Some(("b", 1)), ..Call::check("a", 1) }, Vec::new());
+
+        for _ in 0..3 {
+            verdicts.push(world.send(process, &call).await.is_allowed());
+        }
+
+        let left = world.remaining("b").await;
+        expect(verdicts == [true, true, false] && left == [997], (process, other, verdicts, left))
     });
 }

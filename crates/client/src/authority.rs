@@ -174,7 +174,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     async fn decide(&self, proposal: Proposal, deadline: Instant) -> Result<ProposalReply, ProposeError> {
         let _outdates_limits = self.outdate_limits_if_rules_change(&proposal);
         // The `Count` demands of envoyproxy/ratelimit files are decided independently of each other.
-        match self.leasable_counts(&proposal) {
+        match self.independent_counts(&proposal) {
             Some(counts) => Box::pin(self.decide_counts(counts, deadline)).await,
             None => self.decide_together(proposal, deadline).await,
         }

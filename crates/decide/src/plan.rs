@@ -351,8 +351,8 @@ impl Plan {
                 decision.retry_after = decision.retry_after.map(leasehold_shard::pending_retry);
             }
             let answer = self.answer_mut(index);
-            if admitted && decision == Decision::NOT_EVALUATED {
-                // Its owner was late, so it stays unavailable.
+            if decision == Decision::NOT_EVALUATED && (admitted || answer.rule.ratelimit().is_some()) {
+                // Its owner was late, so it stays unavailable. In a ratelimit file, a refusal in quota mode can let the request pass.
                 continue;
             }
             if answer.rule.is_concurrency()

@@ -31,7 +31,7 @@ pub(super) struct Count<'a> {
     terms: &'a LeaseSettings,
 }
 
-/// A request's counts by counter. Those of all counters that no lease may pay are under `None`.
+/// A request's counts by counter. Those of all counters that need no command of their own are under `None`.
 type Groups<'a> = BTreeMap<Option<Key>, Vec<Count<'a>>>;
 
 /// Some counts, and the result of their command.
@@ -61,27 +61,33 @@ impl<U: Upstream> LeaseAuthority<U> {
         (self.spendable_limit(demand, limits, terms).is_some() && !has_cached_denial()).then_some(check)
     }
 
-    /// The proposal's counts in groups that are independent of each other, if a lease may pay any.
-    pub(super) fn leasable_counts<'a>(&self, Proposal { batch, terms }: &'a Proposal) -> Option<Groups<'a>> {
+    /// The proposal's counts in groups that are independent of each other, if a lease may pay any, or one may have to wait for other
+    /// regions. A command that has counted another hit could not be repeated after that wait.
+    pub(super) fn independent_counts<'a>(
+        &self,
+        Proposal { batch, terms }: &'a Proposal,
+    ) -> Option<Groups<'a>> {
         let Some(Command::Acquire(Acquire { id: None, demands, .. })) = batch.commands.first() else {
             return None;
         };
         if !batch.limits.iter().all(|spec| spec.limit.operation().is_unconditional()) {
             return None;
         }
-        let is_leasable = |demand: &&Demand| {
-            limit_of(demand, &batch.limits, terms)
-                .is_some_and(|(spec, terms)| self.limit_as_plain_check(demand, spec, terms).is_some())
+        let goes_apart = |demand: &&Demand| {
+            limit_of(demand, &batch.limits, terms).is_some_and(|(spec, terms)| {
+                let may_wait = spec.limit.is_strict() && spec.limit.operation() == Operation::Count;
+                (may_wait && demands.len() > 1) || self.limit_as_plain_check(demand, spec, terms).is_some()
+            })
         };
         let mut groups: Groups<'_> =
-            demands.iter().filter(is_leasable).map(|demand| (Some(demand.key), Vec::new())).collect();
+            demands.iter().filter(goes_apart).map(|demand| (Some(demand.key), Vec::new())).collect();
         if groups.is_empty() {
             return None;
         }
         for (position, &demand) in demands.iter().enumerate() {
             let (spec, terms) = limit_of(&demand, &batch.limits, terms)?;
-            let leased_key = Some(demand.key).filter(|&key| groups.contains_key(&Some(key)));
-            groups.entry(leased_key).or_default().push(Count { position, demand, spec, terms });
+            let own_key = Some(demand.key).filter(|&key| groups.contains_key(&Some(key)));
+            groups.entry(own_key).or_default().push(Count { position, demand, spec, terms });
         }
         Some(groups)
     }
@@ -118,14 +124,14 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
-    /// A refund is no check, so it splits a leased counter's group into runs. A short timeout leaves no time for that.
+    /// A refund is no check, so it splits a single counter's group into runs. A short timeout leaves no time for that.
     async fn decide_group<'a>(
         &self,
-        is_leased: bool,
+        is_one_counter: bool,
         counts: &'a [Count<'a>],
         deadline: Instant,
     ) -> Vec<Decided<'a>> {
-        let splits = is_leased
+        let splits = is_one_counter
             && counts.len() <= SPLIT_COUNTS_MAX
             && !late::is_short(deadline.saturating_duration_since(Instant::now()));
         let runs: Vec<_> = counts
@@ -133,7 +139,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             .collect();
         let mut decided = Vec::new();
         for run in runs {
-            decided.extend(self.decide_run(is_leased, run, deadline).await);
+            decided.extend(self.decide_run(is_one_counter, run, deadline).await);
         }
         decided
     }
@@ -142,7 +148,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// owner gets the rest in one command.
     async fn decide_run<'a>(
         &self,
-        is_leased: bool,
+        is_one_counter: bool,
         counts: &'a [Count<'a>],
         deadline: Instant,
     ) -> Vec<Decided<'a>> {
@@ -150,7 +156,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             // A check charges the shadow demands that fit, and the owner would count those again.
             let is_all_or_none = counts.len() == 1 || !count.demand.shadow;
             // Beside other counts, one of 0 can be part of the check.
-            let ask = if is_leased && count.demand.ask.is_peek() {
+            let ask = if is_one_counter && count.demand.ask.is_peek() {
                 TokenRequest::exactly(1)
             } else {
                 count.demand.ask

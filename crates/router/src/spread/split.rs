@@ -290,9 +290,12 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
                 *sum = sum.saturating_add(decision.granted);
                 decision.granted = *sum;
             }
-            *decision = nothing_granted(*decision, operation);
-            // A strict limit that has the tokens, and only waits for other regions, is not why the request is refused.
-            if is_denied && is_pending(&part.limits, demand, decision) {
+            if let Some(spec) = demand.spec(&part.limits) {
+                *decision = spec.limit.without_grant(*decision);
+            }
+            // A strict limit that has the tokens, and only waits for other regions, is not why the request is refused. But a hit
+            // stands alone, and was not counted.
+            if is_denied && operation != Operation::Count && is_pending(&part.limits, demand, decision) {
                 (decision.allowed, decision.retry_after) = (true, None);
             }
         }
