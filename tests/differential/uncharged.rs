@@ -2,9 +2,9 @@
 
 use leasehold_decide::Usage;
 
-use crate::simulate;
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
+use crate::{ALGORITHMS, expect, simulate, sweep};
 
 #[test]
 fn a_request_without_a_required_attribute_reports_its_counters_uncharged() {
@@ -33,4 +33,59 @@ fn regions_agree_after_a_refund_that_finds_no_usage_under_a_new_limit() {
         let remaining = world.remaining("a").await;
         assert_eq!(remaining.len(), 1, "{remaining:?}");
     });
+}
+
+#[test]
+fn a_limit_that_is_rolled_back_reports_the_reset_time_that_it_had() {
+    sweep(48, async |mut rng| {
+        let algorithm = rng.pick(&ALGORITHMS);
+        let used = if algorithm.starts_with("sliding") { 0 } else { rng.pick(&[0, 2]) };
+        let first = format!("limit: 5/month, algorithm: {algorithm}");
+        let world = World::new(1, rng.below(u64::MAX), &rules(&[&first, "limit: 100/day"]));
+        for (rule, cost) in [("r0", used), ("r1", 100)].into_iter().filter(|&(_, cost)| cost > 0) {
+            let report = Call { usage: Some((Usage::Report, Some(rule))), ..Call::check("a", cost) };
+            world.send(3, &report).await;
+            report.send(&world.oracle).await.expect("an answer");
+        }
+
+        let call = Call::check("a", 3);
+        let answers = [world.send(4, &call).await, call.send(&world.oracle).await.expect("an answer")];
+
+        let [seen, expected] = answers.map(|answer| {
+            answer
+                .matched()
+                .next()
+                .and_then(|rule| rule.decision())
+                .expect("a decision")
+                .reset_after
+                .secs_ceil()
+        });
+        expect(seen.abs_diff(expected) <= 1, (first, used, seen, expected))
+    });
+}
+
+#[test]
+fn the_reset_time_of_a_usage_query_leaves_out_leased_tokens() {
+    for algorithm in ALGORITHMS {
+        simulate(async {
+            let world = World::new(1, 1, &rules(&[&format!("limit: 9000/day, algorithm: {algorithm}")]));
+            let call = Call::check("a", 1);
+            for _ in 0..100 {
+                tokio::join!(world.send(0, &call), pause(5));
+            }
+
+            let usage = &call.usage(&world.processes[0]).await[0];
+
+            let longest = match algorithm {
+                "token_bucket" => usage.used * 86_400 / 9_000 + 1,
+                "sliding_counter" => 2 * 86_400,
+                _ => 86_400,
+            };
+            assert!(
+                (1..=longest).contains(&usage.reset_after.secs_ceil()),
+                "{algorithm}: {:?}",
+                usage.reset_after
+            );
+        });
+    }
 }

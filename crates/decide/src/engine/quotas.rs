@@ -242,6 +242,16 @@ fn rule_usage(matched: Matched, inspected: Decision) -> RuleUsage {
         inspected;
     let held = matched.limit.held(used);
     let remaining = if locked_for > Nanos::ZERO { 0 } else { matched.owner().cap().saturating_sub(held) };
+    // Without a token left, only the owner's time tells of a debt. A caller's own limit is never leased, and may be another.
+    let reset_after = if remaining == 0 || matched.rule.caller_limit() {
+        reset_after
+    } else {
+        matched.owner().reset_without_leases(&Decision {
+            remaining,
+            next_unit_after: Nanos::ZERO,
+            ..inspected
+        })
+    };
     RuleUsage {
         rule: matched.rule,
         limit: matched.limit,

@@ -112,6 +112,28 @@ impl Limit {
         self.cap().saturating_sub(decision.remaining).max(with_debt)
     }
 
+    /// What an admission under this limit's operation says once it is rolled back. A sliding log or counter that has other usage
+    /// keeps the later reset time.
+    #[must_use]
+    pub fn without_grant(&self, decision: Decision) -> Decision {
+        let Decision { granted, remaining, reset_after, .. } = decision;
+        if granted == 0 || self.operation().is_unconditional() {
+            return Decision { granted: 0, ..decision };
+        }
+        // Of an overdrawn counter it is only known that it had at least one unit.
+        let is_overdrawn = self.operation() == Operation::Overdraw && remaining == 0;
+        let remaining = if is_overdrawn { 1 } else { remaining.saturating_add(granted) };
+        let reset_after = match self.kind() {
+            Kind::Bucket(_) => Nanos(reset_after.0.saturating_sub(self.refill_time(granted).0)),
+            Kind::Window(_) | Kind::Log(_) | Kind::SlidingCounter(_) if remaining >= self.whole_cap() => {
+                Nanos::ZERO
+            }
+            Kind::Window(_) | Kind::Log(_) | Kind::SlidingCounter(_) | Kind::Shaper(_) => reset_after,
+        };
+        let (retry_after, next_unit_after, wait) = (None, Nanos::ZERO, None);
+        Decision { granted: 0, remaining, retry_after, reset_after, next_unit_after, wait, ..decision }
+    }
+
     fn check_within(
         &self,
         wait_max: Nanos,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use leasehold_limit::late::{WhenLate, lockout_grace};
 use leasehold_limit::{Algorithm, Decision, Limit, Operation};
-use leasehold_model::{Key, Nanos, ShardId, Stamp};
+use leasehold_model::{Key, ShardId, Stamp};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Demand, LimitSpec, RefundItem, is_pending, limit_index};
 use smallvec::SmallVec;
@@ -301,23 +301,6 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
         }
     }
     merged
-}
-
-/// `decision` with its grant back in the counter, unless the operation is unconditional.
-fn nothing_granted(decision: Decision, operation: Operation) -> Decision {
-    if decision.granted == 0 || operation.is_unconditional() {
-        return Decision { granted: 0, ..decision };
-    }
-    // Of an overdrawn counter it is only known that it had at least one unit.
-    let overdrawn = operation == Operation::Overdraw && decision.remaining == 0;
-    Decision {
-        granted: 0,
-        remaining: if overdrawn { 1 } else { decision.remaining.saturating_add(decision.granted) },
-        retry_after: None,
-        next_unit_after: Nanos::ZERO,
-        wait: None,
-        ..decision
-    }
 }
 
 /// The refund items that roll back an admitted part.

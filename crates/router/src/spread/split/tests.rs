@@ -1,7 +1,7 @@
 //! Splitting a request by shard, and merging the shards' replies.
 
 use leasehold_limit::{Algorithm, Limit, RetryAfter, TokenRequest};
-use leasehold_model::{RequestId, RulesVersion, TenantId};
+use leasehold_model::{Nanos, RequestId, RulesVersion, TenantId};
 use proptest::prelude::*;
 
 use super::*;
