@@ -4,6 +4,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
 use leasehold_decide::Usage;
+use leasehold_limit::RetryAfter;
+use leasehold_model::Nanos;
 
 use crate::world::{Call, World, pause, rules};
 use crate::{ALGORITHMS, Rng, expect, sweep, sweep_with};
@@ -118,6 +120,59 @@ fn callers_take_two_shared_limits_in_the_same_order() {
 
         let admitted = answers.iter().filter(|answer| answer.is_allowed()).count();
         expect(admitted == 18, admitted)
+    });
+}
+
+#[test]
+fn a_burst_of_reservations_gets_what_its_smallest_limit_has() {
+    sweep(60, async |mut rng| {
+        let slots = rng.pick(&["concurrency: 9, reservation_ttl: 1h", "concurrency: 9", "limit: 9/min"]);
+        let small = format!("limit: 6/day, algorithm: {}", rng.pick(&ALGORITHMS));
+        let (world, call) =
+            (World::new(1, rng.below(u64::MAX), &rules(&[slots, &small])), Call::check("a", 1));
+        world.cluster.commit_ms.store(rng.pick(&[1, 2]), Relaxed);
+        let callers: Vec<_> = (0..20).map(|_| (rng.below(6), &world.processes[3 + rng.index(3)])).collect();
+
+        let reserved = join_all(callers.into_iter().map(async |(at_ms, process)| {
+            pause(at_ms).await;
+            call.reserve(process).await.expect("an answer")
+        }))
+        .await;
+
+        let admitted = reserved.iter().filter(|reserved| reserved.answer.is_allowed()).count();
+        expect(admitted == 6, (admitted, slots, small))
+    });
+}
+
+#[test]
+fn a_reservation_that_its_own_limit_refuses_takes_nothing_from_a_fast_shared_one() {
+    sweep(24, async |mut rng| {
+        let world = start("limit: 900/day", "limit: 1000/s, lease: never, reservation_ttl: 1h", &mut rng);
+        world.cluster.commit_ms.store(200, Relaxed);
+        use_up(&world, "r0", 900).await;
+        let (large, colleague) = (Call::check("a", 900), Call::check("b", 900));
+
+        let (refused, other) = tokio::join!(large.reserve(&world.processes[3]), async {
+            pause(50).await;
+            world.send(4, &colleague).await
+        });
+
+        let verdicts = [refused.expect("an answer").answer.is_allowed(), other.is_allowed()];
+        expect(verdicts == [false, true], verdicts)
+    });
+}
+
+#[test]
+fn a_burst_of_reservations_that_a_limit_of_one_refuses_starts_no_lockout() {
+    sweep(24, async |mut rng| {
+        let world = start("limit: 2/s, burst: 1", "limit: 3/min, block_for: 10m", &mut rng);
+        let call = Call::check("a", 1);
+
+        let reserved = join_all((0..10).map(|nth| call.reserve(&world.processes[3 + nth % 3]))).await;
+
+        let waits = reserved.into_iter().map(|reserved| reserved.expect("an answer").answer.retry_after());
+        let longest = waits.max().flatten();
+        expect(longest <= Some(RetryAfter::In(Nanos::from_secs(1))), longest)
     });
 }
 

@@ -8,7 +8,7 @@ use leasehold_decide::{Decider as _, Hits, Settlement, Usage};
 
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
-use crate::{ALGORITHMS, expect, sweep, sweep_with};
+use crate::{ALGORITHMS, Rng, expect, sweep, sweep_with};
 
 const OPEN: &[&str] = &["shadow: true", "on_unavailable: allow", "on_unavailable: best_effort"];
 
@@ -260,5 +260,55 @@ fn settling_what_a_late_shadow_rule_refused_credits_nothing() {
         pause(1_000).await;
         let used = Call::check("a", 0).used(&world.processes[2]).await[0].0;
         expect(used == 950, (rule, used))
+    });
+}
+
+const WARM_UP_CHECKS: u64 = 200;
+
+/// The first sidecar holds a lease on the `shared` limit, and its replies are late. The user `a` has had one check.
+async fn late_with_a_lease(rng: &mut Rng, own: &[&str], shared: &str) -> World {
+    let text = format!("{}  - {{ name: all, {shared} }}", rules(own));
+    let world = World::new(1, rng.below(u64::MAX), &text);
+    for nth in 0..WARM_UP_CHECKS {
+        let call = Call::check(&if nth == 0 { "a".to_owned() } else { nth.to_string() }, 1);
+        assert!(tokio::join!(world.send(0, &call), pause(2)).0.is_allowed());
+    }
+    world.cluster.reply_ms.store(400, Relaxed);
+    world
+}
+
+fn slot_within_250_ms() -> Call {
+    Call { slots_only: true, timeout: Some(Duration::from_millis(250)), ..Call::check("a", 1) }
+}
+
+#[test]
+fn a_late_slot_fails_open_beside_a_leased_limit_that_fails_closed() {
+    sweep(12, async |mut rng| {
+        let shared = "limit: 5000/s, on_unavailable: deny";
+        let world = late_with_a_lease(&mut rng, &["concurrency: 1000"], shared).await;
+
+        let answer = slot_within_250_ms().reserve(&world.processes[0]).await.expect("an answer").answer;
+
+        expect(answer.is_allowed(), describe(&answer))
+    });
+}
+
+#[test]
+fn a_late_reservation_that_best_effort_refuses_takes_no_leased_tokens() {
+    sweep(12, async |mut rng| {
+        let own = ["limit: 1/day, lease: never, on_unavailable: best_effort", "concurrency: 1000"];
+        let shared = "limit: 9000000/month, algorithm: fixed_window";
+        let world = late_with_a_lease(&mut rng, &own, shared).await;
+        let call = slot_within_250_ms();
+
+        let reserved = join_all((0..8).map(|_| call.reserve(&world.processes[0]))).await;
+
+        world.cluster.reply_ms.store(0, Relaxed);
+        pause(8_000).await;
+        let is_refused =
+            reserved.into_iter().all(|reserved| !reserved.expect("an answer").answer.is_allowed());
+        let peek = world.send(2, &Call::check("z", 0)).await;
+        let used = 9_000_000 - peek.matched().last().expect("it matches all rules").remaining();
+        expect(is_refused && used == WARM_UP_CHECKS, (is_refused, used))
     });
 }

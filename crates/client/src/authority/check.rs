@@ -10,7 +10,7 @@ use leasehold_lease::recall::RefillSpeed;
 use leasehold_lease::{Answer, LeaseId};
 use leasehold_limit::check::Source;
 use leasehold_limit::late::{self, WhenLate};
-use leasehold_limit::{Decision, RetryAfter};
+use leasehold_limit::{Decision, Operation, RetryAfter};
 use leasehold_model::Key;
 use leasehold_router::{Time, await_recall};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
@@ -69,7 +69,12 @@ impl<U: Upstream> PartialCheck<'_, U> {
     /// Whether leases have admitted all demands that fail closed, and nothing has refused. The request then passes even if
     /// its owners are late.
     fn is_covered_by_leases(&self, demands: &[Demand], limits: &[LimitSpec]) -> bool {
-        let fails_open = |demand: &Demand| demand.shadow || demand.when_late(limits) == WhenLate::Charge;
+        // A reservation's hold has no failure mode of its own: its counter's demand decides.
+        let fails_open = |demand: &Demand| {
+            demand.shadow
+                || demand.when_late(limits) == WhenLate::Charge
+                || demand.operation(limits) == Operation::Hold
+        };
         !demands.iter().all(fails_open)
             && demands.iter().zip(&self.decided).all(|(demand, decided)| {
                 decided.map_or_else(|| fails_open(demand), |(decision, _)| decision.allowed || demand.shadow)

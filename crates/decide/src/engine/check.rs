@@ -220,10 +220,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
             *plan = planner.plan()?;
         }
         // A late check would be both refused and charged, so the owners first get a dry run. That starts no lockout.
-        let mut limits = plan.limits().iter().map(|spec| &spec.limit);
         let has_dry_run = down.is_empty()
-            && WhenLate::of(limits.clone(), deadline.left(Instant::now())) == WhenLate::Charge
-            && limits.all(|limit| limit.block_for().is_none());
+            && plan.when_late(deadline.left(Instant::now())) == WhenLate::Charge
+            && plan.limits().iter().all(|spec| spec.limit.block_for().is_none());
         if has_dry_run {
             let Some(owners) = decisions_of(self.preview(plan, plan.as_preview(), deadline).await?) else {
                 return Ok(None);

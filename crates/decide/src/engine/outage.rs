@@ -185,11 +185,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
 
     /// Whether some limits can stay charged while others are late: those that fail closed, or leases under a short timeout.
     pub(super) fn may_be_charged_in_part(&self, plan: &Plan, deadline: Deadline) -> bool {
-        let limits = plan.limits().iter().map(|spec| &spec.limit);
         let is_leased = |demand| self.authority.is_leased(demand, plan.limits(), plan.terms());
         plan.fails_closed()
             || (plan.demands().len() > 1
-                && WhenLate::of(limits, deadline.left(Instant::now())) == WhenLate::Charge
+                && plan.when_late(deadline.left(Instant::now())) == WhenLate::Charge
                 && plan.demands().iter().any(is_leased))
     }
 

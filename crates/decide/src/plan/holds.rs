@@ -3,10 +3,13 @@
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_limit::check::{Answer, Source};
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{OnUnavailable, Rule, Scope};
 use leasehold_limit::{Decision, TokenRequest};
+use leasehold_model::Nanos;
 use leasehold_shard::{Demand, hold_key};
 
 use super::{AnswerPosition, Plan};
@@ -16,6 +19,12 @@ use crate::{LeaseSettings, Region};
 impl Plan {
     pub(crate) fn has_holds(&self) -> bool {
         self.answer_positions.iter().any(|position| position.hold.is_some())
+    }
+
+    /// What becomes of the proposal if it is late. That will have the holds too, under which a longer timeout is short.
+    pub(crate) fn when_late(&self, timeout: Duration) -> WhenLate {
+        let hold = self.limits.first().filter(|_| self.has_holds()).map(|spec| spec.hold(Nanos::ZERO));
+        WhenLate::of(self.limits.iter().chain(&hold).map(|spec| &spec.limit), timeout)
     }
 
     /// Each match that is reserved, with the index of its demand and the number that derives its hold's key.

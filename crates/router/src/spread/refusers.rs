@@ -89,30 +89,22 @@ impl RecentRefusals {
     /// refuse others meanwhile, and then shapers, which return nothing. Refunds come last, because a request that finds
     /// no room on another shard is proposed again.
     pub(super) fn sort(&self, parts: &mut [Part], now: Time) {
-        let limits = || {
-            parts
-                .iter()
-                .flat_map(|part| &part.limits)
-                .map(|spec| &spec.limit)
-                .filter(|limit| limit.operation() != Operation::Hold)
-        };
+        let limits = || parts.iter().flat_map(limits_without_holds);
         let has_lockout = limits().any(|limit| limit.block_for().is_some());
         let smallest = has_lockout.then(|| limits().map(Limit::cap).min()).flatten();
         // Beside a fast limit, ample ones keep their place: if they refuse, its rollback returns nothing.
         let has_long_wait = parts.iter().any(may_wait_long)
-            && parts.iter().all(|part| {
-                may_wait_long(part) || part.acquire.demands.iter().all(|demand| is_ample(part, demand))
-            });
+            && parts
+                .iter()
+                .all(|part| may_wait_long(part) || without_holds(part).all(|demand| is_ample(part, demand)));
         parts.sort_by_key(|part| {
             // A burst that a smaller limit refuses must not fill this one meanwhile, and start its lockout.
-            let lockout_cap = part
-                .limits
-                .iter()
-                .filter(|spec| spec.limit.block_for().is_some())
-                .map(|spec| spec.limit.cap())
+            let lockout_cap = limits_without_holds(part)
+                .filter(|limit| limit.block_for().is_some())
+                .map(Limit::cap)
                 .min()
-                .filter(|_| part.limits.iter().all(|spec| Some(spec.limit.cap()) != smallest));
-            let enforced = part.acquire.demands.iter().filter(|demand| !demand.shadow);
+                .filter(|_| limits_without_holds(part).all(|limit| Some(limit.cap()) != smallest));
+            let enforced = without_holds(part).filter(|demand| !demand.shadow);
             let likeliest = enforced
                 .map(|demand| {
                     let refuses = self.refuses(part, demand, now);
@@ -142,11 +134,7 @@ impl RecentRefusals {
     pub(super) fn round_lengths(&self, parts: &[Part], goes_alone: Option<PartId>, now: Time) -> Vec<usize> {
         let (mut rounds, mut round_is_shared, mut round_has_non_ample) = (Vec::new(), false, false);
         for part in parts {
-            let mut demands = part
-                .acquire
-                .demands
-                .iter()
-                .filter(|demand| demand.operation(&part.limits) != Operation::Hold);
+            let mut demands = without_holds(part);
             let is_plain = |demand: &Demand| {
                 demand.operation(&part.limits) == Operation::Check
                     && !demand.shadow
@@ -196,6 +184,15 @@ impl RecentRefusals {
             0
         }
     }
+}
+
+/// A reservation's hold is a new counter of one token. It would pass for the scarcest limit, but does not refuse.
+fn without_holds(part: &Part) -> impl Iterator<Item = &Demand> + Clone {
+    part.acquire.demands.iter().filter(|demand| demand.operation(&part.limits) != Operation::Hold)
+}
+
+fn limits_without_holds(part: &Part) -> impl Iterator<Item = &Limit> {
+    part.limits.iter().map(|spec| &spec.limit).filter(|limit| limit.operation() != Operation::Hold)
 }
 
 /// Whether a cost exceeds the capacity of an enforced limit, so that the part is sure to refuse.
