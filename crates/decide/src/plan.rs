@@ -259,14 +259,17 @@ impl Plan {
 
     /// The demands as peeks.
     pub(crate) fn as_peeks(&self) -> Acquire {
-        let peek = |demand: &Demand| Demand { ask: TokenRequest::PEEK, ..*demand };
-        Acquire { id: None, demands: self.demands.iter().map(peek).collect(), remember_denial: true }
+        self.asking_for(TokenRequest::PEEK)
     }
 
     /// The demands as checks of cost 1, which is what a peek predicts.
     pub(crate) fn as_checks_of_cost_one(&self) -> Acquire {
-        let check = |demand: &Demand| Demand { ask: TokenRequest::exactly(1), ..*demand };
-        Acquire { id: None, demands: self.demands.iter().map(check).collect(), remember_denial: true }
+        self.asking_for(TokenRequest::exactly(1))
+    }
+
+    fn asking_for(&self, ask: TokenRequest) -> Acquire {
+        let demands = self.demands.iter().map(|demand| Demand { ask, ..*demand }).collect();
+        Acquire { id: None, demands, remember_denial: true }
     }
 
     /// Like [`Self::make_new_counters_optional`], but changes `checks` instead of the plan.

@@ -244,23 +244,21 @@ impl<A: Authority, H: Host> Engine<A, H> {
         down: &[Key],
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
-        if down.is_empty() && self.record_in_background(planner, plan, deadline) {
-            Ok(PlanStatus::Unreachable)
-        } else if down.is_empty() && self.charge_if_overdue(planner, plan, deadline) {
-            Ok(PlanStatus::Done)
-        } else if down.is_empty()
-            && plan.has_best_effort()
-            && self.may_be_charged_in_part(plan, deadline)
-            && !plan.only_peeks()
-        {
-            Box::pin(self.decide_beside_best_effort(planner, plan, deadline)).await
-        } else if down.is_empty() {
-            self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await
-        } else if down.len() == plan.demands().len() {
-            Ok(PlanStatus::Unreachable)
-        } else {
+        if !down.is_empty() {
+            if down.len() == plan.demands().len() {
+                return Ok(PlanStatus::Unreachable);
+            }
             // Boxed, so that the future of a healthy request does not carry its size.
             Box::pin(self.decide_in_partial_outage(planner, plan, down, deadline)).await
+        } else if self.record_in_background(planner, plan, deadline) {
+            Ok(PlanStatus::Unreachable)
+        } else if self.charge_if_overdue(planner, plan, deadline) {
+            Ok(PlanStatus::Done)
+        } else if plan.has_best_effort() && self.may_be_charged_in_part(plan, deadline) && !plan.only_peeks()
+        {
+            Box::pin(self.decide_beside_best_effort(planner, plan, deadline)).await
+        } else {
+            self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await
         }
     }
 
