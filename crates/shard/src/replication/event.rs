@@ -282,6 +282,10 @@ impl Frame {
         let shift = |stamp: &mut Stamp| *stamp = now.before(self.sent_at.since(*stamp));
         for event in &mut self.events {
             shift(&mut event.at);
+            // Its `since` is a marker, and no time.
+            if matches!(event.change, Change::Charge { charge } if charge.undoes_credit()) {
+                continue;
+            }
             if let Change::Charge { charge: Charge { since: stamp, .. } }
             | Change::Credit { reserved_at: Some(stamp), .. }
             | Change::Reset { total: ResetTotal { oldest_charge: Some(stamp), .. }, .. }
@@ -309,5 +313,45 @@ impl Exchange {
 
     pub(super) fn events(&self) -> impl Iterator<Item = &Event> {
         self.frames.iter().flat_map(|frame| &frame.events)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_limit::{Algorithm, Limit};
+    use leasehold_model::{RulesVersion, TenantId};
+
+    use super::*;
+
+    #[test]
+    fn redating_a_frame_keeps_the_mark_of_a_charge_that_undoes_a_credit() {
+        let limit = Limit::new(Algorithm::SlidingLog, 5, Nanos::from_secs(60)).unwrap();
+        let spec =
+            Arc::new(LimitSpec { tenant: TenantId(0), version: RulesVersion(1), since: Stamp::ZERO, limit });
+        let charge_at = |at, since| {
+            let charge =
+                Charge { units: 1, had_to_fit: 0, unclaimed_units: 0, since, refilled_after: Nanos::ZERO };
+            Event {
+                key: Key::MIN,
+                spec: Arc::clone(&spec),
+                version: 0,
+                at,
+                change: Change::Charge { charge },
+            }
+        };
+        let mut frame = Frame {
+            epoch: 0,
+            from_region: 0,
+            sent_at: Stamp(30),
+            first_position: 0,
+            events: vec![charge_at(Stamp(20), Stamp::ZERO), charge_at(Stamp(20), Stamp(10))],
+            received_count: 0,
+            applied_versions: None,
+            wants_reply: false,
+        };
+
+        frame.shift_timestamps(Stamp(130));
+
+        assert_eq!(frame.events, [charge_at(Stamp(120), Stamp::ZERO), charge_at(Stamp(120), Stamp(110))]);
     }
 }
