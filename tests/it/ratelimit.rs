@@ -180,6 +180,11 @@ async fn the_environment_merges_files_and_sets_shadow_mode_and_metadata() {
         [("MERGE_DOMAIN_CONFIG", "true"), ("SHADOW_MODE", "1"), ("RESPONSE_DYNAMIC_METADATA", "True")];
     let service = Service::start(&[CONFIG, more], &variables);
     assert_eq!(codes(service.http, 1, &[("bot", "x")]).await, "200, OVER_LIMIT 0");
+    assert_eq!(
+        call(service.http, 1, &[("bot", "x"); 257]).await.json()["overallCode"],
+        "OK",
+        "too large to decide"
+    );
     for to in ["large", "small"] {
         let answer = call(service.http, 1, &[("model", "large"), ("model", "small")]).await.json();
         assert_eq!(answer["dynamicMetadata"]["metadata"], json!({ "route": { "to": to, "cheap": true } }));

@@ -81,7 +81,7 @@ impl<D: Decider> RlsService<D> {
         may_use_domain(extensions, request.domain)?;
         let sent = &call.message().descriptors;
         if sent.len() > ITEMS_MAX || sent.iter().any(|descriptor| descriptor.entries.len() > ITEMS_MAX) {
-            return Ok(too_large(&format!("more than {ITEMS_MAX} descriptors or entries")));
+            return Ok(too_large(&format!("more than {ITEMS_MAX} descriptors or entries"), extensions));
         }
         let hits: SmallVec<[_; 16]> = sent.iter().map(hits).collect();
         // envoyproxy/ratelimit's option to charge no other limit of a request that exceeds one.
@@ -98,7 +98,7 @@ impl<D: Decider> RlsService<D> {
             .may_reset(self.allows_reset && may_reset(extensions));
         let answer = match self.decider.check_with(&request, options).await {
             Err(CheckError::Invalid { field, message }) if field == "descriptors" => {
-                return Ok(too_large(&message));
+                return Ok(too_large(&message, extensions));
             }
             answer => answer?,
         };
@@ -145,8 +145,11 @@ const fn hits(descriptor: &RateLimitDescriptor) -> Hits {
     }
 }
 
-/// A refusal whose body says which bound the request exceeds.
-fn too_large(bound: &str) -> RateLimitResponse {
+/// A refusal whose body says which bound the request exceeds. In global shadow mode nothing is refused.
+fn too_large(bound: &str, extensions: &Extensions) -> RateLimitResponse {
+    if emulation::is_in_shadow_mode(extensions) {
+        return RateLimitResponse { overall_code: Code::Ok.into(), ..RateLimitResponse::default() };
+    }
     let raw_body = format!("the request is too large for the rate limiter: {bound}\n").into();
     RateLimitResponse { overall_code: Code::OverLimit.into(), raw_body, ..RateLimitResponse::default() }
 }

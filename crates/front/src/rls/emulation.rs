@@ -138,6 +138,11 @@ pub(crate) fn stops_increment_when_over_limit(extensions: &Extensions) -> bool {
     extensions.get::<Arc<Shared>>().is_some_and(|shared| shared.options.stop_increment_when_over_limit)
 }
 
+/// Whether the listener of this request has `SHADOW_MODE` set.
+pub(crate) fn is_in_shadow_mode(extensions: &Extensions) -> bool {
+    extensions.get::<Arc<Shared>>().is_some_and(|shared| shared.options.shadow_mode)
+}
+
 fn log_descriptors(message: &RateLimitRequest, answer: &Answer) {
     for (sent, answered) in message.descriptors.iter().zip(&answer.descriptors) {
         let entries = sent.entries.iter().map(|entry| format!("({}={})", entry.key, entry.value));

@@ -46,7 +46,7 @@ impl<D: Decider> RlsService<D> {
                 decided.map_err(|error| check_status(&error))
             }
             Err(status) if status.code() == Code::OutOfRange => {
-                Ok(too_large(&format!("more than {MESSAGE_BYTES_MAX} bytes")))
+                Ok(too_large(&format!("more than {MESSAGE_BYTES_MAX} bytes"), &parts.extensions))
             }
             Err(status) => Err(status),
         };
