@@ -145,6 +145,14 @@ impl Cluster {
         u128::from(self.next_id.fetch_add(1, Relaxed)) << 64
     }
 
+    /// Gives each shard room for this many counters. No request may have been made yet.
+    pub(crate) fn limit_keys(&self, keys_per_tenant_max: u32) {
+        for (led, _) in &self.groups {
+            let bounds = Bounds { keys_per_tenant_max, ..Bounds::default() };
+            led.lock().leader = Leader::new(bounds, 0, Arc::clone(&self.meters));
+        }
+    }
+
     /// Replaces a shard's leader by one that starts from a snapshot.
     pub(crate) fn crash(&self, shard: ShardId) {
         let (mut led, mut bytes) = (self.groups[shard.0 as usize].0.lock(), Vec::new());

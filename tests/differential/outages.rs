@@ -32,7 +32,7 @@ async fn with_full_shares_under(regions: usize, rng: &mut Rng, text: &str) -> Wo
 }
 
 /// No node commits, or reaches any leader.
-fn stop_cluster(world: &World) {
+pub(crate) fn stop_cluster(world: &World) {
     world.cluster.commit_ms.store(1_000_000, Relaxed);
     world.cluster.cut.lock().extend((0..3).flat_map(|from| (0..3).map(move |to| (from, to))));
 }

@@ -26,6 +26,8 @@ use tokio::time::Instant;
 use crate::cluster::{Clock, Cluster, Node, SHARDS};
 
 pub(crate) struct Rules {
+    /// How often it was told of the bound on keys. `None` unless the test has lowered that.
+    pub(crate) refused_keys: Mutex<Option<u64>>,
     pub(crate) rng: Mutex<oorandom::Rand64>,
     pub(crate) history: RuleHistory<()>,
     pub(crate) region: Option<Region>,
@@ -75,7 +77,7 @@ impl Host for Rules {
     fn unmatched(&self, _: bool) {}
 
     fn full(&self, domain: &str) {
-        panic!("{domain} has only a few keys");
+        *self.refused_keys.lock().as_mut().unwrap_or_else(|| panic!("{domain} has only a few keys")) += 1;
     }
 }
 

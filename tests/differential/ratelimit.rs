@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use leasehold_decide::Hits::{self, Negative, OfDescriptor};
 use leasehold_limit::check::{Answer, RuleAnswer, Source};
 
+use crate::outages::stop_cluster;
 use crate::world::{Call, World, pause};
 use crate::{Rng, expect, simulate, sweep, sweep_with};
 
@@ -184,13 +185,13 @@ fn a_hit_beside_a_zero_or_negative_one_gets_the_leased_tokens() {
     });
 }
 
-/// A file that fails closed. It has a daily limit for each of these users, with further fields.
-fn failing_closed(regions: usize, rng: &mut Rng, limits: &[(&str, u64, &str)]) -> World {
+/// A file with this failure mode, and a daily limit for each of these users, with further fields.
+fn daily_limits(mode: &str, regions: usize, rng: &mut Rng, limits: &[(&str, u64, &str)]) -> World {
     let descriptors = limits.iter().map(|(user, n, fields)| {
         format!("  - {{ key: user, value: {user}, rate_limit: {{ unit: day, requests_per_unit: {n} }}, {fields} }}\n")
     });
     let text =
-        format!("domain: api\non_unavailable: deny\ndescriptors:\n{}", descriptors.collect::<String>());
+        format!("domain: api\non_unavailable: {mode}\ndescriptors:\n{}", descriptors.collect::<String>());
     World::new(regions, rng.below(u64::MAX), &text)
 }
 
@@ -201,7 +202,8 @@ async fn burst_beside_a_used_up_quota(
     cut: &[(usize, usize)],
 ) -> (bool, usize) {
     let limits = [("a", 20, ""), ("b", 1, "quota_mode: true"), ("c", 1_000, "quota_mode: true")];
-    let (world, process, is_hurried) = (failing_closed(regions, rng, &limits), rng.index(6), rng.one_in(2));
+    let (world, process, is_hurried) =
+        (daily_limits("deny", regions, rng, &limits), rng.index(6), rng.one_in(2));
     world.send(process, &Call::check("b", 1)).await;
     world.cluster.cut.lock().extend(cut);
     let call = Call { second: Some(("b", 1)), third: Some("c"), ..Call::check("a", 1) };
@@ -231,7 +233,7 @@ fn a_used_up_quota_opens_no_limit_whose_owner_is_late() {
 fn a_hit_waits_for_other_regions_beside_any_other_descriptor() {
     sweep(40, async |mut rng| {
         let (process, other) = (rng.index(6), rng.pick(&["", "shadow_mode: true"]));
-        let world = failing_closed(3, &mut rng, &[("a", 2, ""), ("b", 1_000, other)]);
+        let world = daily_limits("deny", 3, &mut rng, &[("a", 2, ""), ("b", 1_000, other)]);
         let (call, mut verdicts) = (Call { second: Some(("b", 1)), ..Call::check("a", 1) }, Vec::new());
 
         for _ in 0..3 {
@@ -240,5 +242,68 @@ fn a_hit_waits_for_other_regions_beside_any_other_descriptor() {
 
         let left = world.remaining("b").await;
         expect(verdicts == [true, true, false] && left == [997], (process, other, verdicts, left))
+    });
+}
+
+#[test]
+fn a_hit_counts_once_beside_a_fast_one_that_finds_no_room() {
+    sweep(12, async |mut rng| {
+        let mode = rng.pick(&["allow", "deny"]);
+        let text = format!("on_unavailable: {mode}\n{}", file(50_000_000, "day"));
+        let (world, process) = (World::new(1, rng.below(u64::MAX), &text), rng.index(6));
+        let refused_keys = &world.processes[process].host().refused_keys;
+        world.cluster.limit_keys(1);
+        *refused_keys.lock() = Some(0);
+        world.send(process, &Call::check("b", 1)).await;
+        for other in 0..100 {
+            drop(Call::check(&other.to_string(), 1).send(&world.processes[process]).await);
+        }
+        *refused_keys.lock() = Some(0);
+
+        let answer =
+            Call { second: Some(("b", 1)), ..Call::check("a", 1) }.send(&world.processes[process]).await;
+
+        let seen =
+            (answer.map(|answer| answer.is_allowed()), world.remaining("b").await, *refused_keys.lock());
+        expect(seen == (Ok(mode == "allow"), vec![8], Some(1)), (mode, seen))
+    });
+}
+
+#[test]
+fn a_hit_that_best_effort_has_refused_is_refused_again_under_its_id() {
+    sweep(12, async |mut rng| {
+        let text = format!("on_unavailable: best_effort\n{}", file(1, "day"));
+        let (world, process, outage_from) =
+            (World::new(1, rng.below(u64::MAX), &text), rng.index(6), rng.index(3));
+        let mut verdicts = Vec::new();
+
+        for (nth, id) in [1, 2, 2, 1].into_iter().enumerate() {
+            if nth == outage_from {
+                stop_cluster(&world);
+            }
+            verdicts
+                .push(world.send(process, &Call { id: Some(id), ..Call::check("a", 1) }).await.is_allowed());
+        }
+
+        expect(verdicts == [true, false, false, true], (outage_from, verdicts))
+    });
+}
+
+#[test]
+fn a_used_up_quota_whose_owner_is_down_leaves_the_other_quota_open() {
+    sweep(24, async |mut rng| {
+        let limits = [("b", 1, "quota_mode: true"), ("c", 1_000, "quota_mode: true")];
+        let world = daily_limits("best_effort", 1, &mut rng, &limits);
+        let (call, mut verdicts) =
+            (Call { second: Some(("c", 1)), ..Call::check("b", 1).hurried() }, Vec::new());
+        world.send(0, &call).await;
+        world.cluster.cut.lock().extend([(0, 1), (1, 0)]);
+
+        for _ in 0..5 {
+            verdicts.push(world.send(0, &call).await.is_allowed());
+            pause(1_000).await;
+        }
+
+        expect(verdicts == [true; 5], verdicts)
     });
 }

@@ -76,6 +76,7 @@ impl World {
         let rules = |region| Rules {
             rng: Mutex::new(oorandom::Rand64::new(cluster.new_id())),
             history: RuleHistory::default(),
+            refused_keys: Mutex::default(),
             region,
             clock: Arc::clone(&cluster.clock),
         };

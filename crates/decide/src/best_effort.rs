@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use leasehold_limit::{Algorithm, Decision, Limit, Operation, Outstanding, State, TokenRequest};
+use leasehold_limit::{Algorithm, Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest};
 use leasehold_model::hash::PrehashedMap;
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use parking_lot::{Mutex, MutexGuard};
@@ -51,8 +51,8 @@ pub(crate) struct BestEffortCounters {
     deciding: Mutex<()>,
     /// A recent and an older generation, by the half of the key that all regions' copies share, and by hold.
     reservations: Mutex<[BTreeMap<(u64, u64), Estimate>; 2]>,
-    /// The demands with an id that were charged.
-    charged_ids: RetryTable<RetryKey, ()>,
+    /// The demands with an id that were charged, and whether they were allowed. A hit or a report is charged either way.
+    charged_ids: RetryTable<RetryKey, bool>,
     /// Whether a check under this id was refused, and nothing was charged to the counter under it since.
     refused_ids: RetryTable<(RequestId, Key), bool>,
 }
@@ -127,7 +127,7 @@ impl BestEffortCounters {
         let admitted = admitted && all_admit(demands, &decisions);
         for (demand, decision) in demands.iter().zip(&mut decisions) {
             let charge = admitted || demand.operation.is_unconditional();
-            if self.is_retry(demand, now) {
+            if self.first_verdict(demand, now).is_some() {
                 continue;
             }
             if charge || decision.allowed {
@@ -142,11 +142,8 @@ impl BestEffortCounters {
                     decision
                 });
             }
-            self.remember_id(
-                demand,
-                charge && (decision.allowed || demand.operation.is_unconditional()),
-                now,
-            );
+            let is_charged = charge && (decision.allowed || demand.operation.is_unconditional());
+            self.remember_id(demand, is_charged, decision.allowed, now);
         }
         decisions
     }
@@ -158,24 +155,26 @@ impl BestEffortCounters {
             let copy = copies
                 .entry(demand.key)
                 .or_insert_with(|| self.with_counter(demand, now, |counter| counter.clone()));
-            if self.is_retry(demand, now) {
-                let unchanged = copy.perform(Operation::Check, 0, now);
-                return Decision { allowed: true, granted: demand.cost, retry_after: None, ..unchanged };
-            }
-            copy.perform(demand.operation, demand.cost, now)
+            let Some(allowed) = self.first_verdict(demand, now) else {
+                return copy.perform(demand.operation, demand.cost, now);
+            };
+            let unchanged = copy.perform(Operation::Check, 0, now);
+            let wait = unchanged.retry_after.unwrap_or(RetryAfter::In(unchanged.reset_after));
+            let (granted, retry_after) = if allowed { (demand.cost, None) } else { (0, Some(wait)) };
+            Decision { allowed, granted, retry_after, ..unchanged }
         };
         demands.iter().map(decide).collect()
     }
 
-    /// Whether its counter has its charge already.
-    fn is_retry(&self, demand: &BestEffortDemand, now: Stamp) -> bool {
-        demand.retry_key().and_then(|key| self.charged_ids.get(&key, now)).is_some()
+    /// Whether it was allowed, if its counter has its charge already.
+    fn first_verdict(&self, demand: &BestEffortDemand, now: Stamp) -> Option<bool> {
+        self.charged_ids.get(&demand.retry_key()?, now)
     }
 
-    fn remember_id(&self, demand: &BestEffortDemand, is_charged: bool, now: Stamp) {
+    fn remember_id(&self, demand: &BestEffortDemand, is_charged: bool, allowed: bool, now: Stamp) {
         let Some(key @ ((id, _), ..)) = demand.retry_key().filter(|_| demand.cost > 0) else { return };
         if is_charged {
-            self.charged_ids.insert(key, (), now);
+            self.charged_ids.insert(key, allowed, now);
         }
         if demand.operation != Operation::Refund && is_charged == self.was_refused(demand, now) {
             self.refused_ids.insert((id, demand.key), !is_charged, now);
@@ -200,10 +199,10 @@ impl BestEffortCounters {
         } else {
             (Operation::Report, decided.granted)
         };
-        if self.is_retry(demand, now) {
+        if self.first_verdict(demand, now).is_some() {
             return;
         }
-        self.remember_id(demand, cost > 0, now);
+        self.remember_id(demand, cost > 0, decided.allowed, now);
         self.with_counter(demand, now, |counter| {
             let is_latest = counter.charged_at <= started;
             let left = decided.remaining.saturating_sub(counter.unreported);

@@ -270,14 +270,16 @@ impl<A: Authority, H: Host> Engine<A, H> {
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
         let id = planner.request.request_id.map(|id| salted_by_operation(id, planner));
-        let mut rounds = 0;
+        let (mut rounds, has_checks) = (0, plan.has_checks());
         loop {
             let status = self.decide_plan(plan, id, deadline).await?;
+            if status == PlanStatus::KeysFull || (!has_checks && plan.is_at_key_bound()) {
+                // For the host's metrics and alarm.
+                self.host.full(planner.request.domain);
+            }
             if status != PlanStatus::KeysFull {
                 return Ok(status);
             }
-            // Tells the host, for its metrics, that the domain is at its key limit.
-            self.host.full(planner.request.domain);
             if plan.has_holds() {
                 plan.refuse_at_key_bound();
                 return Ok(PlanStatus::Done);

@@ -245,15 +245,15 @@ impl Plan {
     /// have room.
     pub(crate) fn as_preview_with_trials(&self, demands_max: usize) -> Acquire {
         let mut preview = self.as_preview();
-        if self.only_peeks() && 2 * self.demands.len() <= demands_max && self.can_fail_at_key_bound() {
+        if self.only_peeks() && 2 * self.demands.len() <= demands_max && self.has_checks() {
             let trial = |demand: &Demand| Demand { ask: TokenRequest::exactly(1), shadow: true, ..*demand };
             preview.demands.extend(self.demands.iter().map(trial));
         }
         preview
     }
 
-    /// An unconditional demand, such as a hit of a ratelimit file, is decided even if its counter finds no room.
-    pub(crate) fn can_fail_at_key_bound(&self) -> bool {
+    /// Whether any demand is conditional. The others, such as hits of a ratelimit file, are decided even if their counters find no room.
+    pub(crate) fn has_checks(&self) -> bool {
         !self.limits.iter().all(|spec| spec.limit.operation().is_unconditional())
     }
 
@@ -277,6 +277,11 @@ impl Plan {
         for (index, (demand, peek)) in checks.demands.iter_mut().zip(peeks).enumerate() {
             demand.shadow |= self.may_need_new_counter(index, peek) && self.fails_open(index);
         }
+    }
+
+    /// Whether any counter has found no room.
+    pub(crate) fn is_at_key_bound(&self) -> bool {
+        self.answers().any(|(_, answer)| answer.is_at_key_bound())
     }
 
     /// Marks the demands with these indices as unavailable, because they would hit the key limit.

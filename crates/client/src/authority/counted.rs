@@ -12,7 +12,7 @@ use leasehold_lease::recall::{PROVISIONAL, RefillSpeed};
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Operation, TokenRequest, late};
 use leasehold_model::Key;
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refusal, Reply};
 use tokio::time::Instant;
 
 use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
@@ -169,6 +169,10 @@ impl<U: Upstream> LeaseAuthority<U> {
             tried.iter().map(as_check).collect::<Option<_>>().filter(|_| !tried.is_empty())
         {
             let checked = self.decide_together(proposal_of(tried, limits), deadline).await;
+            // The caller would repeat the whole request, whose other counts may be charged. As counts, these need no room.
+            if matches!(checked, Ok(ProposalReply { reply: Reply::Refused(Refusal::KeysFull(_)), .. })) {
+                break;
+            }
             let Some(fitting) = checked.as_ref().ok().and_then(fitting_before_refusal) else {
                 rest = &counts[tried.len()..];
                 decided.push((tried, checked));

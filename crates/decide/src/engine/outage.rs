@@ -296,7 +296,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     fn is_refused_by_best_effort(&self, plan: &Plan) -> bool {
-        self.refusal_beside(plan, &BTreeMap::new(), Instant::now()).is_some()
+        // Hits are counted whatever the verdict is, and a used-up quota need not refuse the request.
+        plan.has_checks() && self.refusal_beside(plan, &BTreeMap::new(), Instant::now()).is_some()
     }
 
     /// A `best_effort` counter that would refuse the plan after the `pending` costs of other requests.

@@ -42,7 +42,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if plan.only_peeks() {
             let Acquired { admitted, decisions, .. } = &mut previewed.acquired;
             let (peeks, trials) = decisions.split_at(plan.demands().len().min(decisions.len()));
-            let at_key_bound = if *admitted && plan.can_fail_at_key_bound() {
+            let at_key_bound = if *admitted && plan.has_checks() {
                 self.demands_at_key_bound(plan, peeks, trials, deadline).await?
             } else {
                 Vec::new()
