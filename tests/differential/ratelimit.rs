@@ -255,7 +255,7 @@ fn a_hit_counts_once_beside_a_fast_one_that_finds_no_room() {
         world.cluster.limit_keys(1);
         *refused_keys.lock() = Some(0);
         world.send(process, &Call::check("b", 1)).await;
-        for other in 0..100 {
+        for other in 0..300 {
             drop(Call::check(&other.to_string(), 1).send(&world.processes[process]).await);
         }
         *refused_keys.lock() = Some(0);
