@@ -44,10 +44,11 @@ struct Priority {
     lockout_cap: Reverse<Option<u64>>,
     precedes_long_wait: bool,
     risks_no_debt: bool,
-    unit_time_up_to_slow: Option<Nanos>,
+    unit_time_up_to_slow: Nanos,
     /// How many such requests the capacity admits.
-    requests: Reverse<Option<u64>>,
-    unit_time: Option<Nanos>,
+    requests: Reverse<u64>,
+    /// The time in which the limit earns one unit.
+    unit_time: Nanos,
 }
 
 /// Counters that refused lately, and until when they are expected to.
@@ -64,6 +65,7 @@ impl RecentRefusals {
     /// Remembers which of a part's demands were refused.
     pub(super) fn record(&mut self, part: &Part, answer: &Acquired, now: Time) {
         for (demand, decision) in part.acquire.demands.iter().zip(&answer.decisions) {
+            let Some(LimitSpec { limit, .. }) = demand.spec(&part.limits) else { continue };
             let wait = match decision.retry_after {
                 // The counter still has tokens. In different orders, requests could each take the last token of one limit.
                 None | Some(PROVISIONAL) => continue,
@@ -71,14 +73,14 @@ impl RecentRefusals {
                 Some(RetryAfter::Never) => Nanos::ZERO,
             };
             self.0[table_index(demand.key)] =
-                (tag(part, demand), now + Duration::from_nanos(wait.0) + REFUSAL_MARGIN);
+                (tag(demand, limit), now + Duration::from_nanos(wait.0) + REFUSAL_MARGIN);
         }
     }
 
     /// Forgets the lockouts of a part that has passed. A reset, a refund or a rollback can end one early.
     pub(super) fn forget_lockouts(&mut self, part: &Part, now: Time) {
-        for demand in &part.acquire.demands {
-            if self.lockout_seconds(part, demand, now) > 0 {
+        for (demand, limit) in part.counters() {
+            if self.lockout_seconds(demand, limit, now) > 0 {
                 self.0[table_index(demand.key)].1 = now + REFUSAL_MARGIN;
             }
         }
@@ -89,36 +91,33 @@ impl RecentRefusals {
     /// refuse others meanwhile, and then shapers, which return nothing. Refunds come last, because a request that finds
     /// no room on another shard is proposed again.
     pub(super) fn sort(&self, parts: &mut [Part], now: Time) {
-        let limits = || parts.iter().flat_map(limits_without_holds);
+        let limits = || parts.iter().flat_map(Part::counters).map(|(_, limit)| limit);
         let has_lockout = limits().any(|limit| limit.block_for().is_some());
         let smallest = has_lockout.then(|| limits().map(Limit::cap).min()).flatten();
         // Beside a fast limit, ample ones keep their place: if they refuse, its rollback returns nothing.
         let has_long_wait = parts.iter().any(may_wait_long)
-            && parts
-                .iter()
-                .all(|part| may_wait_long(part) || without_holds(part).all(|demand| is_ample(part, demand)));
+            && parts.iter().all(|part| may_wait_long(part) || are_all_ample(part));
         parts.sort_by_key(|part| {
             // A burst that a smaller limit refuses must not fill this one meanwhile, and start its lockout.
-            let lockout_cap = limits_without_holds(part)
+            let limits = || part.counters().map(|(_, limit)| limit);
+            let lockout_cap = limits()
                 .filter(|limit| limit.block_for().is_some())
                 .map(Limit::cap)
                 .min()
-                .filter(|_| limits_without_holds(part).all(|limit| Some(limit.cap()) != smallest));
-            let enforced = without_holds(part).filter(|demand| !demand.shadow);
-            let likeliest = enforced
-                .map(|demand| {
-                    let refuses = self.refuses(part, demand, now);
-                    let requests =
-                        demand.spec(&part.limits).map(|spec| spec.limit.cap() / demand.ask.max.max(1));
+                .filter(|_| limits().all(|limit| Some(limit.cap()) != smallest));
+            let likeliest = part
+                .enforced_counters()
+                .map(|(demand, limit)| {
+                    let refuses = self.refuses(demand, limit, now);
                     Priority {
                         refuses,
-                        lockout_seconds: self.lockout_seconds(part, demand, now),
+                        lockout_seconds: self.lockout_seconds(demand, limit, now),
                         lockout_cap: Reverse(lockout_cap),
-                        precedes_long_wait: refuses || !(has_long_wait && is_ample(part, demand)),
-                        risks_no_debt: !is_large_post_paid_cost(part, demand),
-                        unit_time_up_to_slow: unit_time(part, demand).min(Some(SLOW_UNIT_TIME)),
-                        requests: Reverse(requests),
-                        unit_time: unit_time(part, demand),
+                        precedes_long_wait: refuses || !(has_long_wait && is_ample(demand, limit)),
+                        risks_no_debt: !is_large_post_paid_cost(demand, limit),
+                        unit_time_up_to_slow: limit.refill_time(1).min(SLOW_UNIT_TIME),
+                        requests: Reverse(limit.cap() / demand.ask.max.max(1)),
+                        unit_time: limit.refill_time(1),
                     }
                 })
                 .max();
@@ -134,19 +133,16 @@ impl RecentRefusals {
     pub(super) fn round_lengths(&self, parts: &[Part], goes_alone: Option<PartId>, now: Time) -> Vec<usize> {
         let (mut rounds, mut round_is_shared, mut round_has_non_ample) = (Vec::new(), false, false);
         for part in parts {
-            let mut demands = without_holds(part);
-            let is_plain = |demand: &Demand| {
-                demand.operation(&part.limits) == Operation::Check
-                    && !demand.shadow
-                    && !self.refuses(part, demand, now)
+            let is_plain = |(demand, limit): (&Demand, &Limit)| {
+                limit.operation() == Operation::Check && !demand.shadow && !self.refuses(demand, limit, now)
             };
             let (may_share_round, is_non_ample) = (
                 goes_alone != Some(part.id())
                     && !part.has_shaper()
                     && !never_fits(part)
                     && !may_wait_long(part)
-                    && demands.clone().all(is_plain),
-                !demands.all(|demand| is_ample(part, demand)),
+                    && part.counters().all(is_plain),
+                !are_all_ample(part),
             );
             match rounds
                 .last_mut()
@@ -166,19 +162,18 @@ impl RecentRefusals {
 
     /// Whether an enforced counter of the part has refused lately.
     pub(super) fn expects_refusal(&self, part: &Part, now: Time) -> bool {
-        part.acquire.demands.iter().any(|demand| !demand.shadow && self.refuses(part, demand, now))
+        part.enforced_counters().any(|(demand, limit)| self.refuses(demand, limit, now))
     }
 
-    fn refuses(&self, part: &Part, demand: &Demand, now: Time) -> bool {
+    fn refuses(&self, demand: &Demand, limit: &Limit, now: Time) -> bool {
         let (known, until) = self.0[table_index(demand.key)];
-        now < until && known == tag(part, demand)
+        now < until && known == tag(demand, limit)
     }
 
     /// What is left of a known lockout. Unlike other refusals, it applies to any cost.
-    fn lockout_seconds(&self, part: &Part, demand: &Demand, now: Time) -> u64 {
+    fn lockout_seconds(&self, demand: &Demand, limit: &Limit, now: Time) -> u64 {
         let (_, until) = self.0[table_index(demand.key)];
-        let locks_out = demand.spec(&part.limits).is_some_and(|spec| spec.limit.block_for().is_some());
-        if locks_out && self.refuses(part, demand, now) {
+        if limit.block_for().is_some() && self.refuses(demand, limit, now) {
             until.since(now + REFUSAL_MARGIN).as_secs()
         } else {
             0
@@ -186,57 +181,39 @@ impl RecentRefusals {
     }
 }
 
-/// A reservation's hold is a new counter of one token. It would pass for the scarcest limit, but does not refuse.
-fn without_holds(part: &Part) -> impl Iterator<Item = &Demand> + Clone {
-    part.acquire.demands.iter().filter(|demand| demand.operation(&part.limits) != Operation::Hold)
-}
-
-fn limits_without_holds(part: &Part) -> impl Iterator<Item = &Limit> {
-    part.limits.iter().map(|spec| &spec.limit).filter(|limit| limit.operation() != Operation::Hold)
-}
-
 /// Whether a cost exceeds the capacity of an enforced limit, so that the part is sure to refuse.
 fn never_fits(part: &Part) -> bool {
-    part.acquire.demands.iter().any(|demand| {
-        !demand.shadow
-            && matches!(demand.operation(&part.limits), Operation::Check | Operation::CheckWithin(_))
-            && demand.spec(&part.limits).is_some_and(|spec| demand.ask.min > spec.limit.cap())
+    part.enforced_counters().any(|(demand, limit)| {
+        matches!(limit.operation(), Operation::Check | Operation::CheckWithin(_))
+            && demand.ask.min > limit.cap()
     })
 }
 
 /// Whether a burst can wait there for other regions, far beyond [`ROLLBACK_TIME`]. Ample limits are charged after that.
 fn may_wait_long(part: &Part) -> bool {
-    part.acquire.demands.iter().filter(|demand| !demand.shadow).any(|demand| {
-        demand.spec(&part.limits).is_some_and(|LimitSpec { limit, .. }| {
-            limit.is_strict() && limit.when_late() == WhenLate::Unspecified && is_scarce(limit, demand)
-        })
+    part.enforced_counters().any(|(demand, limit)| {
+        limit.is_strict() && limit.when_late() == WhenLate::Unspecified && is_scarce(limit, demand)
     })
 }
 
-fn is_large_post_paid_cost(part: &Part, demand: &Demand) -> bool {
-    demand.spec(&part.limits).is_some_and(|LimitSpec { limit, .. }| {
-        limit.operation() == Operation::Overdraw && demand.ask.max > (limit.cap() / LARGE_COST_DIVISOR).max(1)
-    })
+fn is_large_post_paid_cost(demand: &Demand, limit: &Limit) -> bool {
+    limit.operation() == Operation::Overdraw && demand.ask.max > (limit.cap() / LARGE_COST_DIVISOR).max(1)
 }
 
 /// Whether a demand rarely refuses, and a rollback returns nearly all of its charge.
-fn is_ample(part: &Part, demand: &Demand) -> bool {
-    demand.spec(&part.limits).is_some_and(|LimitSpec { limit, .. }| {
-        !is_scarce(limit, demand)
-            && limit.block_for().is_none()
-            && limit.refill_in(ROLLBACK_TIME).unwrap_or(0) == 0
-    })
+fn is_ample(demand: &Demand, limit: &Limit) -> bool {
+    !is_scarce(limit, demand)
+        && limit.block_for().is_none()
+        && limit.refill_in(ROLLBACK_TIME).unwrap_or(0) == 0
 }
 
-/// The time in which a demand's limit earns one unit.
-fn unit_time(part: &Part, demand: &Demand) -> Option<Nanos> {
-    Some(demand.spec(&part.limits)?.limit.refill_time(1))
+fn are_all_ample(part: &Part) -> bool {
+    part.counters().all(|(demand, limit)| is_ample(demand, limit))
 }
 
 /// Identifies a counter under its capacity, because a refusal says nothing about a limit that was raised since.
-fn tag(part: &Part, demand: &Demand) -> Key {
-    let cap = demand.spec(&part.limits).map_or(0, |spec| spec.limit.cap());
-    Key { high: demand.key.high ^ cap, ..demand.key }
+fn tag(demand: &Demand, limit: &Limit) -> Key {
+    Key { high: demand.key.high ^ limit.cap(), ..demand.key }
 }
 
 fn table_index(key: Key) -> usize {

@@ -54,6 +54,20 @@ impl Part {
         PartId(self.indexes_in_request[0])
     }
 
+    /// The demands on the request's own counters, each with its limit. A reservation's hold is left out: it has one token and
+    /// would pass for the scarcest limit, but does not refuse.
+    pub(super) fn counters(&self) -> impl Iterator<Item = (&Demand, &Limit)> + Clone {
+        self.acquire
+            .demands
+            .iter()
+            .filter_map(|demand| Some((demand, limit_unless_hold(&self.limits, demand)?)))
+    }
+
+    /// The same without those of shadow rules.
+    pub(super) fn enforced_counters(&self) -> impl Iterator<Item = (&Demand, &Limit)> + Clone {
+        self.counters().filter(|(demand, _)| !demand.shadow)
+    }
+
     /// Whether the part has only shadow demands, and so never refuses.
     pub(super) fn is_shadow(&self) -> bool {
         self.acquire.demands.iter().all(|demand| demand.shadow)
@@ -62,15 +76,12 @@ impl Part {
     /// Whether the part has a shaper, which cannot be rolled back because later requests are
     /// already scheduled behind it.
     pub(super) fn has_shaper(&self) -> bool {
-        self.limits.iter().any(is_shaper)
+        self.limits.iter().any(|spec| is_shaper(&spec.limit))
     }
 
     /// The same without shadow rules, which must not change the order of the enforced limits.
     pub(super) fn has_enforced_shaper(&self) -> bool {
-        self.acquire
-            .demands
-            .iter()
-            .any(|demand| !demand.shadow && demand.spec(&self.limits).is_some_and(is_shaper))
+        self.enforced_counters().any(|(_, limit)| is_shaper(limit))
     }
 
     /// Whether an enforced limit refuses it for another reason than a wait for other regions.
@@ -100,8 +111,12 @@ impl Part {
     }
 }
 
-fn is_shaper(spec: &LimitSpec) -> bool {
-    matches!(spec.limit.algorithm(), Algorithm::Shaper { .. })
+fn limit_unless_hold<'a>(limits: &'a [LimitSpec], demand: &Demand) -> Option<&'a Limit> {
+    Some(&demand.spec(limits)?.limit).filter(|limit| limit.operation() != Operation::Hold)
+}
+
+fn is_shaper(limit: &Limit) -> bool {
+    matches!(limit.algorithm(), Algorithm::Shaper { .. })
 }
 
 pub(super) fn is_scarce(limit: &Limit, demand: &Demand) -> bool {
@@ -111,11 +126,9 @@ pub(super) fn is_scarce(limit: &Limit, demand: &Demand) -> bool {
 /// Whether its place in the order matters. Two such counters that are on one shard by chance get separate parts. Otherwise
 /// callers would take their shared limits in different orders, and refuse each other.
 fn needs_own_turn(limits: &[LimitSpec], demand: &Demand) -> bool {
-    demand.spec(limits).is_some_and(|spec| {
-        let operation = spec.limit.operation();
-        let is_charge =
-            !demand.ask.is_peek() && !operation.is_unconditional() && operation != Operation::Hold;
-        is_charge && (is_shaper(spec) || (!demand.shadow && is_scarce(&spec.limit, demand)))
+    limit_unless_hold(limits, demand).is_some_and(|limit| {
+        let is_charge = !demand.ask.is_peek() && !limit.operation().is_unconditional();
+        is_charge && (is_shaper(limit) || (!demand.shadow && is_scarce(limit, demand)))
     })
 }
 
@@ -208,9 +221,8 @@ pub(super) fn keys_sent_apart(limits: &[LimitSpec], acquire: &Acquire) -> Vec<Ke
     let commits =
         |demand: &&Demand| demand.spec(limits).is_some_and(|spec| !spec.limit.fits_allowance(demand.ask.max));
     // A hold and its charge must be in one command.
-    let may_go_apart = |demand: &Demand| {
-        demand.when_late(limits) == WhenLate::Charge && demand.operation(limits) != Operation::Hold
-    };
+    let may_go_apart =
+        |demand| limit_unless_hold(limits, demand).is_some_and(|limit| limit.when_late() == WhenLate::Charge);
     let committing = acquire.demands.iter().filter(|demand| !demand.ask.is_peek()).filter(commits);
     committing
         .map(|demand| may_go_apart(demand).then_some(demand.key))

@@ -114,9 +114,8 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
 /// The demands that take tokens and can refuse the request. A part with a refund has none, because it must stay last.
 pub(super) fn charges(part: &Part) -> impl Iterator<Item = (&Demand, &Limit)> {
     let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
-    let taking =
-        part.acquire.demands.iter().filter(move |demand| !refunds && !demand.shadow && !demand.ask.is_peek());
-    taking.filter_map(|demand| Some((demand, &demand.spec(&part.limits)?.limit))).filter(|(_, limit)| {
+    let taking = part.enforced_counters().filter(move |(demand, _)| !refunds && !demand.ask.is_peek());
+    taking.filter(|(_, limit)| {
         matches!(limit.operation(), Operation::Check | Operation::CheckWithin(_) | Operation::Overdraw)
     })
 }
