@@ -15,7 +15,8 @@ paths:
       summary: Charge a request to every matching limit, or to none
       description: >-
         `descriptors` charges several sets of attributes together, while `checks` is a batch of independent checks. They are decided in order,
-        but run concurrently where that cannot change a verdict, and once half of the timeout has passed. A body above
+        but run concurrently where that cannot change a verdict, and once half of the timeout has passed. Checks that match a limit on
+        another shard too can therefore get a shaper's turns out of order; `shard_with` prevents that. A body above
         64 KiB gets 413. Long values and bytes that are not UTF-8 are counted as they are, under the same key on every API.
         `traceparent` and `x-request-id` link a request to traces and logs, and `x-leasehold-degraded` marks an answer from a
         failure mode.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_decide::{BatchOrder, CallerLimit, Decider};
+use leasehold_limit::check::Answer;
 use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
@@ -109,6 +110,26 @@ fn checks_that_send_different_limits_keep_their_order() {
         let seen = verdicts(&calls, &world.processes[rng.index(6)]).await;
 
         expect(seen == verdicts(&calls, &world.oracle).await, seen)
+    });
+}
+
+#[test]
+fn checks_of_one_shard_get_the_turns_of_a_shaper_in_their_order() {
+    sweep(30, async |mut rng| {
+        let beside = rng.pick(&[None, Some("limit: 1000/day, shard_with: r0")]);
+        let fields: Vec<_> =
+            ["limit: 1/s, algorithm: shaper, queue: 500"].into_iter().chain(beside).collect();
+        let (world, has_ids) = (World::new(1, rng.below(u64::MAX), &rules(&fields)), rng.one_in(2));
+        let calls: Vec<_> =
+            (0..200).map(|nth| Call { id: has_ids.then_some(nth), ..Call::check("a", 1) }).collect();
+        let (order, process) = (BatchOrder::default(), &world.processes[rng.index(6)]);
+
+        let answers = join_all(calls.iter().map(|call| call.send_in(&order, process))).await;
+
+        let wait = |answer: Result<Answer, _>| answer.ok()?.matched().find_map(|one| one.decision()?.wait);
+        let seconds: Vec<_> =
+            answers.into_iter().map(|answer| wait(answer).map(|wait| wait.0 / 1_000_000_000)).collect();
+        expect(seconds.is_sorted() && seconds[199] > Some(190), (has_ids, beside, seconds))
     });
 }
 

@@ -1,7 +1,7 @@
 //! Gives the concurrent checks of a batch the verdicts that they would get one after the other.
 //!
-//! Invariant: checks use a counter at the same time only if their order cannot matter: all of them fit, none does, or all
-//! only read. Each check queues for all its counters at once and waits only for earlier ones, so there is no deadlock.
+//! Invariant: checks use a counter at the same time only if their order cannot change a verdict: all of them fit, none does,
+//! or all only read. Each check queues for all its counters at once and waits only for earlier ones, so there is no deadlock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -10,6 +10,7 @@ use leasehold_limit::check::Answer;
 use leasehold_limit::{Decision, Limit};
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
+use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 /// The order of one batch's checks. See [`CheckOptions::in_order`](crate::CheckOptions::in_order).
@@ -129,7 +130,8 @@ impl Counter {
 impl Turn<'_> {
     pub(crate) async fn wait(&mut self) {
         for (_, receiver) in &mut self.counters {
-            let _ = receiver.await;
+            // Tokio would wake the checks beyond a task's budget in reverse, and a shaper gives its turns as they arrive.
+            let _ = unconstrained(receiver).await;
         }
     }
 
