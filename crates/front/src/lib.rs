@@ -32,8 +32,8 @@ pub use request::bounds;
 pub use rls::emulation;
 pub use serve::{
     BodyError, ClientHandler, Connection, Handler, Listener, ListenerOptions, RequestBody, ResponseBody,
-    ServerLimits, SocketError, SocketListener, admin_router, client_router, http2_errors,
-    refused_connections, serve,
+    ServerLimits, SocketError, SocketListener, admin_router, bind_dual_stack, bind_tcp, client_router,
+    http2_errors, refused_connections, serve,
 };
 
 /// The former name of [`Authenticator`].

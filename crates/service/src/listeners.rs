@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::StatusCode;
 use http::header::HeaderName;
 use leasehold_front::http as front;
-use leasehold_front::{Authenticator, Handler, Listener, ServerLimits, serve};
+use leasehold_front::{Authenticator, Handler, Listener, ServerLimits, bind_tcp, serve};
 use leasehold_limit::address::TrustedProxies;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -81,8 +81,9 @@ pub struct CloseError;
 ///
 /// # Errors
 /// The address cannot be bound.
+#[expect(clippy::unused_async, reason = "its signature is released")]
 pub async fn bind(addr: SocketAddr) -> std::io::Result<(TcpListener, SocketAddr)> {
-    let listener = TcpListener::bind(addr).await?;
+    let listener = bind_tcp(addr)?;
     let bound = listener.local_addr()?;
     Ok((listener, bound))
 }

@@ -28,6 +28,18 @@ async fn an_old_connection_takes_no_new_calls_and_finishes_those_it_has() {
 }
 
 #[tokio::test]
+async fn a_wildcard_address_takes_ipv6_too_where_the_machine_has_it() {
+    let port = localhost_port().port();
+    let variables = [("HOST", ""), ("GRPC_HOST", "0.0.0.0"), ("PROMETHEUS_ADDR", &format!(":{port}"))];
+    let service = Service::start(&[CONFIG], &variables);
+    let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
+    for port in [service.http.port(), service.grpc.port(), port] {
+        assert!(TcpStream::connect(("127.0.0.1", port)).await.is_ok());
+        assert_eq!(TcpStream::connect(("::1", port)).await.is_ok(), has_ipv6);
+    }
+}
+
+#[tokio::test]
 async fn a_call_that_is_reset_is_logged_and_counted() {
     let mut node = TestNode::start(CONFIG);
     let (settings, without_method) = ([0, 0, 0, 4, 0, 0, 0, 0, 0], [0, 0, 2, 1, 5, 0, 0, 0, 1, 0x86, 0x84]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use leasehold_front::emulation::Backend;
-use leasehold_front::{ListenerOptions, ServerLimits, SocketListener};
+use leasehold_front::{ListenerOptions, ServerLimits, SocketListener, bind_dual_stack};
 use leasehold_service::listeners::{self, CLOSE_GRACE, RunningListener};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -64,7 +64,13 @@ impl Listeners {
 }
 
 async fn bind(variable: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
-    let bound = listeners::bind(address).await.with_context(|| format!("cannot listen on {address}"));
+    // To a Go program, `0.0.0.0` means IPv6 as well, where the machine has it.
+    let dual_stack = address.ip().is_unspecified().then(|| bind_dual_stack(address.port()).ok()).flatten();
+    let bound = match dual_stack {
+        Some(listener) => listener.local_addr().map(|address| (listener, address)),
+        None => listeners::bind(address).await,
+    };
+    let bound = bound.with_context(|| format!("cannot listen on {address}"));
     let (listener, address) = bound.map_err(|error| {
         Failure::error(error).with_next_step(format!("choose another port with {variable}"))
     })?;
