@@ -53,7 +53,10 @@ impl ComparisonReader<'_> {
     fn read_text(&self, node: &Node, path: &str, report: &mut Report<'_>) -> Option<Matcher> {
         let given = expect_text(node, path, "a text or text*", report)?;
         let normalization = self.context.normalizers.steps(self.attribute);
-        if let Some((reason, fix)) = warnings::suspect_literal(self.attribute, given, normalization) {
+        let suspect = warnings::suspect_literal(self.attribute, given, normalization).or_else(|| {
+            warnings::capitalized_boolean(given).filter(|_| !node.quoted && !normalization.lowercase)
+        });
+        if let Some((reason, fix)) = suspect {
             report.warn(node.at, path, format!("{} probably never matches: {reason}", quoted(given)), fix);
         }
         let prefix = given.strip_suffix('*');

@@ -14,6 +14,7 @@ use super::limit_fields::is_unlimited;
 use super::normalize::{NormalizedAttributes, V6_PREFIX_DEFAULT, values_named};
 use super::overrides::{OverrideTable, Restriction};
 use super::pattern::Comparison;
+use super::warnings::with_braced_parameters;
 use super::{Absent, Condition, Dimension, Escrow, Matched, Override, PER_MAX, Pattern, Predicate, Rule};
 use crate::check::Attribute;
 use crate::{Limit, RuleKeys};
@@ -105,8 +106,9 @@ impl Rule {
         })
     }
 
-    /// The values of `per` that select the counter for these attributes.
-    pub(super) fn counted_values(&self, attributes: &[Attribute<'_>]) -> Vec<Option<Vec<u8>>> {
+    /// The values of `per` that select the counter for these attributes: normalized, or captured by a condition.
+    #[must_use]
+    pub fn counted_values(&self, attributes: &[Attribute<'_>]) -> Vec<Option<Vec<u8>>> {
         let view = self.view();
         self.options.normalizers.with_normalized(attributes, |values| {
             self.per.iter().map(|one| view.value(self, values, &one.attribute).map(Cow::into_owned)).collect()
@@ -127,14 +129,29 @@ impl Rule {
     /// Callers that send the network of a client never meet it.
     #[must_use]
     pub fn names_part_of_ipv6_client(&self) -> bool {
-        let exemptions = self.exemptions().flatten().map(|one| (one.attribute(), one.matcher.comparison()));
         let is_narrow = |(attribute, comparison): (&str, Comparison<'_>)| {
             attribute == "ip"
                 && matches!(comparison, Comparison::Pattern(Pattern::Cidr(networks))
                     if networks.iter().any(|network| network.prefix_len() > V6_PREFIX_DEFAULT))
         };
         self.options.normalizers.configured_steps("ip").is_none()
-            && self.conditions().chain(exemptions).any(is_narrow)
+            && self.conditions_and_exemptions().any(is_narrow)
+    }
+
+    /// If a condition on `route` has a parameter such as `:id` or `<id>`: that route with `{id}`.
+    #[must_use]
+    pub fn route_with_braces(&self) -> Option<String> {
+        let braced = |text: &[u8]| {
+            Some(with_braced_parameters(str::from_utf8(text).ok()?))
+                .filter(|braced| braced.as_bytes() != text)
+        };
+        let mut routes = self.conditions_and_exemptions().filter(|(attribute, _)| *attribute == "route");
+        routes.find_map(|(_, comparison)| comparison.literals().into_iter().find_map(braced))
+    }
+
+    fn conditions_and_exemptions(&self) -> impl Iterator<Item = (&str, Comparison<'_>)> {
+        let exemptions = self.exemptions().flatten().map(|one| (one.attribute(), one.matcher.comparison()));
+        self.conditions().chain(exemptions)
     }
 
     /// The override that gave a match its `limit`, if it is a restriction.

@@ -22,6 +22,8 @@ const STEPS: [&str; 7] = ["path", "raw", "lowercase", "trim", "strip_query", "st
 
 /// The IPv6 network that one subscriber usually has.
 pub(super) const V6_PREFIX_DEFAULT: u8 = 64;
+/// The network that a whole provider usually has. A shorter length was probably meant for IPv4.
+const PROVIDER_V6_PREFIX: u8 = 32;
 
 /// What is done to the values of one attribute.
 #[derive(Clone, Copy, Debug, Default)]
@@ -211,7 +213,15 @@ impl NormalizeSteps {
             ("strip_query", _) => self.strip_query = true,
             ("strip_trailing_slash", _) => self.strip_trailing_slash = true,
             ("ip", _) => self.ip = Some(V6_PREFIX_DEFAULT),
-            (_, Some(1..=128)) => self.ip = v6_prefix,
+            (_, Some(length @ 1..=128)) => {
+                self.ip = v6_prefix;
+                if length < PROVIDER_V6_PREFIX {
+                    let message =
+                        format!("{word} makes the IPv6 clients of several providers share a counter");
+                    let fix = "the length is for IPv6 only, and IPv4 counts by address; write ip, or ip/48 to ip/64";
+                    report.warn(node.at, path, message, fix.into());
+                }
+            }
             _ => {
                 let fix = format!("{}use {}, or ip/1 to ip/128", did_you_mean(word, STEPS), STEPS.join(", "));
                 report.add(node.at, path, format!("unknown step {}", quoted(word)), fix);

@@ -237,7 +237,18 @@ pub(super) enum Comparison<'r> {
     Matcher(&'r Matcher),
 }
 
-impl Comparison<'_> {
+impl<'r> Comparison<'r> {
+    /// Its exact values and prefixes.
+    pub(super) fn literals(self) -> Vec<&'r [u8]> {
+        match self {
+            Self::Exact(text) | Self::Prefix(text) => vec![text],
+            Self::Pattern(Pattern::OneOf(all)) => {
+                all.iter().flat_map(|one| one.comparison().literals()).collect()
+            }
+            Self::Wildcard(_) | Self::Route(_) | Self::Pattern(_) | Self::Matcher(_) => Vec::new(),
+        }
+    }
+
     pub(super) fn matches(self, value: &[u8]) -> bool {
         match self {
             Self::Exact(text) => value == text,

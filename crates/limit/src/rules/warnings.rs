@@ -52,6 +52,16 @@ pub(super) fn suspect_literal(
         .map(|(reason, better)| (reason, write(&better)))
 }
 
+/// The same for a plain scalar that YAML reads as a boolean, but that is compared as written.
+pub(super) fn capitalized_boolean(given: &str) -> Option<(&'static str, String)> {
+    ["True", "TRUE", "False", "FALSE"].contains(&given).then(|| {
+        (
+            "booleans arrive in lower case",
+            format!("write {}, or put it in quotes", given.to_ascii_lowercase()),
+        )
+    })
+}
+
 /// Why the value of an override that looks like addresses is compared as text, and the fix.
 pub(super) fn malformed_network(given: &str) -> Option<(&'static str, &'static str)> {
     let parts: Vec<_> = given.split([',', ' ', ';', '-']).filter(|part| !part.is_empty()).collect();

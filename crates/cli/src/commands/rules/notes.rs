@@ -7,13 +7,14 @@ use leasehold_limit::rules::{Domain, OnUnavailable, Rule, is_unlimited};
 use leasehold_model::Nanos;
 
 use super::fields::{self, Values};
+use crate::output::visible;
 
 const UNKNOWN: Nanos = Nanos(u64::MAX);
 
 /// The notes on a domain, each starting with the names of its rules.
 pub(super) fn notes(domain: &Domain) -> impl Iterator<Item = String> {
     let on_rule = |rule: &Rule| {
-        let notes = [no_reserve(rule), no_overshoot(rule), slots(rule), narrow_network(rule)];
+        let notes = [no_reserve(rule), no_overshoot(rule), slots(rule), narrow_network(rule), route(rule)];
         notes.map(|note| Some(format!("{}: {}", rule.name, note?)))
     };
     domain.rules.iter().flat_map(move |rule| on_rule(rule)).flatten().chain(separate_shards(domain))
@@ -61,6 +62,14 @@ fn narrow_network(rule: &Rule) -> Option<String> {
          write the /64, or set their IPv6 prefix to 128 and add normalize: { ip: ip }"
             .to_owned()
     })
+}
+
+fn route(rule: &Rule) -> Option<String> {
+    let braced = rule.route_with_braces()?;
+    Some(format!(
+        "middleware sends route with its parameters in braces, in every framework: {}",
+        visible(&braced)
+    ))
 }
 
 /// Suggests `shard_with` for rules that count the same client on the same requests.
@@ -123,6 +132,23 @@ mod tests {
             let text = format!("domain: api\n{top}\nlimits: [{{ name: a, limit: 5/s, {condition} }}]");
             let count = notes(&parse("rules", &text, &DUMMY_KEY_SECRET).unwrap()).count();
             assert_eq!(count, usize::from(is_noted), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_route_in_a_frameworks_own_spelling_is_noted() {
+        for (condition, better) in [
+            ("when: { route: '/users/:id' }", Some("/users/{id}")),
+            ("unless: { route: [/health, '/files/<name>'] }", Some("/files/{name}")),
+            ("when: { route: '/users/{id}' }", None),
+            ("when: { target: '/users/:id' }", None),
+        ] {
+            let text = format!("domain: api\nlimits: [{{ name: a, limit: 5/s, {condition} }}]");
+            let notes: String = notes(&parse("rules", &text, &DUMMY_KEY_SECRET).unwrap()).collect();
+            assert!(
+                better.map_or(notes.is_empty(), |better| notes.ends_with(better)),
+                "{condition}: {notes}"
+            );
         }
     }
 

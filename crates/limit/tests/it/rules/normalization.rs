@@ -151,6 +151,24 @@ fn conditions_that_expect_a_capture_are_warned_of() {
 }
 
 #[test]
+fn a_prefix_length_for_ipv4_and_a_boolean_in_capitals_are_warned_of() {
+    for (top, fields, fix) in [
+        ("normalize: { ip: ip/24 }", "per: [ip]", Some("IPv4")),
+        ("normalize: { ip: ip/32 }", "per: [ip]", None),
+        ("", "when: { stream: True }", Some("write true")),
+        ("", "unless: { stream: [FALSE] }", Some("write false")),
+        ("", "when: { stream: 'True' }", None),
+        ("", "when: { stream: true }", None),
+        ("normalize: { stream: lowercase }", "when: { stream: True }", None),
+    ] {
+        let book = with(top, fields);
+        let warning = book.domains["api"].warnings().first().map(|warning| &*warning.fix);
+        assert_eq!(warning.is_some(), fix.is_some(), "{top} {fields}");
+        assert!(warning.unwrap_or_default().contains(fix.unwrap_or_default()), "{warning:?}");
+    }
+}
+
+#[test]
 fn listed_steps_apply_to_requests_and_conditions() {
     let book = with(
         "normalize: { path: [lowercase, strip_query, strip_trailing_slash, trim] }",
