@@ -60,6 +60,11 @@ impl<V> Sketch<V> {
         }
     }
 
+    /// The caller's data for a key, if it is tracked.
+    pub(crate) fn value_mut(&mut self, key: Key) -> Option<&mut V> {
+        self.entries.iter_mut().find(|entry| entry.key == key).map(|entry| &mut entry.value)
+    }
+
     /// The tracked keys, unordered.
     #[must_use]
     pub fn entries(&self) -> &[Entry<V>] {

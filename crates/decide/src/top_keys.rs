@@ -9,7 +9,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use leasehold_limit::check::{Answer, Attribute, Descriptor, Request, RuleAnswer};
+use leasehold_limit::check::{Answer, Descriptor, Request, RuleAnswer};
 use leasehold_limit::rules::Rule;
 use leasehold_model::{BootTime, Key, Nanos};
 
@@ -162,10 +162,8 @@ impl TopKeys {
         if !self.keep_values {
             return Values::default();
         }
-        let names = rule.per.iter().map(|dimension| &dimension.attribute);
-        names
-            .filter_map(|name| Some((Arc::from(&**name), truncated_text(value(descriptor, name)?))))
-            .collect()
+        let named = rule.per.iter().zip(rule.counted_values(&descriptor.attributes));
+        named.filter_map(|(one, value)| Some((Arc::from(&*one.attribute), truncated_text(&value?)))).collect()
     }
 
     /// Ignores poisoning, because no code under the lock leaves a sketch inconsistent.
@@ -226,11 +224,6 @@ fn counter_key(region: Option<&Region>, descriptor: &Descriptor<'_>, answered: &
     Some(key_in_rule_scope(region, rule, Rule::matched(rule, &descriptor.attributes)?.key?))
 }
 
-fn value<'a>(descriptor: &Descriptor<'a>, name: &str) -> Option<&'a [u8]> {
-    let named = |attribute: &&Attribute<'a>| attribute.name == name;
-    descriptor.attributes.iter().find(named).map(|attribute| attribute.value)
-}
-
 fn truncated_text(value: &[u8]) -> Box<str> {
     let kept = value.get(..VALUE_BYTES_MAX);
     let text = String::from_utf8_lossy(kept.unwrap_or(value));
@@ -261,7 +254,11 @@ impl Recent {
             return;
         }
         let windows = self.rules.entry(name).or_default();
-        windows.now.record_many(sample.key, sample.drawn, sample.refused, values);
+        windows.now.record_many(sample.key, sample.drawn, sample.refused, Values::default);
+        // Another process may have reported the key first.
+        if let Some(stored) = windows.now.value_mut(sample.key).filter(|stored| stored.is_empty()) {
+            *stored = values();
+        }
     }
 
     fn window(&self, now: BootTime) -> Nanos {

@@ -97,7 +97,7 @@ fn as_text(response: &pb::TopKeysResponse, show_values: bool) -> String {
         vec![
             key.domain.clone(),
             key.rule.clone(),
-            if show_values { values(key) } else { key.key.chars().take(DIGITS).collect() },
+            key_name(key, show_values),
             // If the margin of `error` is as large as the estimate, only an upper bound is meaningful.
             if key.error < key.requests {
                 count(key.requests)
@@ -110,19 +110,25 @@ fn as_text(response: &pb::TopKeysResponse, show_values: bool) -> String {
         ]
     });
     let untracked_max = response.keys.iter().map(|key| key.unlisted_max).max().unwrap_or_default();
+    let hashes = if show_values && response.keys.iter().any(|key| key.values.is_empty()) {
+        "a hash has no values: its rule has no per, or only sidecars have sampled it\n"
+    } else {
+        ""
+    };
     format!(
-        "{}{sampling}\nrequests are estimates, ± error (95 %); an untracked key had {} at most\n{missing}",
+        "{}{sampling}\nrequests are estimates, ± error (95 %); an untracked key had {} at most\n{hashes}{missing}",
         table(&columns, rows),
         count(untracked_max)
     )
 }
 
-fn values(key: &pb::TopKey) -> String {
-    if key.values.is_empty() {
-        return "(all)".to_owned();
+/// The key's values if they are wanted and known, or else its hash.
+pub(super) fn key_name(key: &pb::TopKey, show_values: bool) -> String {
+    if !show_values || key.values.is_empty() {
+        return key.key.chars().take(DIGITS).collect();
     }
     let pairs = key.values.iter().map(|pair| format!("{}={}", pair.name, pair.value));
-    pairs.collect::<Vec<_>>().join(" ")
+    output::visible(&pairs.collect::<Vec<_>>().join(" "))
 }
 
 /// The key's share of its rule's requests.
@@ -201,7 +207,8 @@ missing, as they did not answer: us-2
     #[test]
     fn values_are_shown_on_request_without_control_characters() {
         let text = as_text(&response(), true);
-        assert!(text.contains("user=ann zone=\u{fffd}[2J") && text.contains("(all)"), "{text}");
+        assert!(text.contains("user=ann zone=\u{fffd}[2J"), "{text}");
+        assert!(text.contains("all       00112233") && text.contains("only sidecars"), "{text}");
         assert_eq!(as_json(&response(), true)["keys"][0]["values"]["user"], "ann");
     }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use leasehold_limit::KeySecret;
 use leasehold_limit::TokenRequest;
-use leasehold_limit::check::{DescriptorAnswer, Outcome, Source, Verdict};
-use leasehold_limit::rules::{Domain, parse};
+use leasehold_limit::check::{Attribute, DescriptorAnswer, Outcome, Source, Verdict};
+use leasehold_limit::rules::parse;
 use leasehold_model::{RulesVersion, Stamp};
 
 use super::*;
@@ -16,6 +16,12 @@ limits:
   - { name: users, per: [user, zone], limit: 2/day }
   - { name: all, limit: 1000/day }
 ";
+const CAPTURING_RULES: &str = "
+domain: d
+normalize: { user: lowercase }
+limits:
+  - { name: teams, when: { user: { regex: '@(?<team>.+)' } }, per: [team, user], limit: 2/day }
+";
 
 fn at(seconds: u64) -> BootTime {
     BootTime(Nanos::from_secs(seconds).0)
@@ -25,17 +31,18 @@ fn without_attribute_values() -> TopKeys {
     TopKeys::new(false)
 }
 
-fn domain() -> Domain {
-    parse("rules", RULES, &KeySecret::new([7; 16])).expect("valid rules")
-}
-
 /// Records `times` requests of a user, which every rule answers with `allowed`.
 fn record(top: &TopKeys, now: BootTime, user: &str, times: u32, allowed: bool) {
+    record_under(RULES, top, now, user, times, allowed);
+}
+
+fn record_under(rules: &str, top: &TopKeys, now: BootTime, user: &str, times: u32, allowed: bool) {
+    let domain = parse("rules", rules, &KeySecret::new([7; 16])).expect("valid rules");
     let attributes =
         vec![Attribute { name: "user", value: user.as_bytes() }, Attribute { name: "zone", value: b"eu" }];
     let descriptors = vec![Descriptor { attributes, cost: 1, limit_override: None }];
     let request = Request { domain: "d", descriptors, request_id: None };
-    let matched = domain().rules.into_iter().map(|rule| {
+    let matched = domain.rules.into_iter().map(|rule| {
         let limit = Arc::clone(&rule.limit);
         let ask = TokenRequest::exactly(if allowed { 1 } else { limit.cap() + 1 });
         let outcome = Outcome::Decided(limit.decide(&limit.fresh(), Stamp::ZERO, ask));
@@ -104,6 +111,28 @@ fn attribute_values_are_reported_only_if_stored() {
             if stores_values { vec![("user", VALUE_BYTES_MAX + 3), ("zone", 2)] } else { vec![] }
         );
     }
+}
+
+fn values_of_top_key(top: &TopKeys) -> Vec<String> {
+    top.read(at(1), None, 1).0[0].values.iter().map(|(name, value)| format!("{name}={value}")).collect()
+}
+
+#[test]
+fn values_are_those_that_select_the_counter() {
+    let top = TopKeys::new(true);
+    record_under(CAPTURING_RULES, &top, at(1), "Ann@red", 1, true);
+    assert_eq!(values_of_top_key(&top), ["team=red", "user=ann@red"]);
+}
+
+#[test]
+fn a_key_that_a_sidecar_reported_first_gets_its_values_from_a_later_request() {
+    let (at_sidecar, top) = (without_attribute_values(), TopKeys::new(true));
+    record_under(CAPTURING_RULES, &at_sidecar, at(1), "ann@red", 1, true);
+    let HeavyKey { domain, rule, key, .. } = at_sidecar.read(at(1), None, 1).0.remove(0);
+    top.record_remote(at(1), &KeySample { domain, rule, key, drawn: 1, refused: 0 });
+    assert!(values_of_top_key(&top).is_empty());
+    record_under(CAPTURING_RULES, &top, at(1), "ann@red", 1, true);
+    assert_eq!(values_of_top_key(&top).last().unwrap(), "user=ann@red");
 }
 
 #[test]

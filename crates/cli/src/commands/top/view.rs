@@ -14,13 +14,11 @@ use serde_json::{Value, json};
 use super::model::{Model, Sample};
 use crate::commands::cluster::health::{Severity, is_healthy};
 use crate::commands::cluster::{names::NodeNames, show};
-use crate::commands::events;
+use crate::commands::{events, keys::key_name};
 use crate::output::{self, count, visible};
 
 /// Rows of the hottest keys where there is little room.
 const KEYS_SHOWN: usize = 5;
-/// Digits of a key's hash.
-const DIGITS: usize = 8;
 
 /// Whether to use colours. They never carry information that the text lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -238,14 +236,6 @@ fn draw_keys(frame: &mut Frame<'_>, area: Rect, model: &Model, sample: &Sample) 
 fn window(keys: &pb::TopKeysResponse) -> String {
     let window = keys.window.and_then(|window| duration::from_proto(window).ok()).unwrap_or_default();
     format!("requests of the last {}", output::seconds(window.0))
-}
-
-fn key_name(key: &pb::TopKey, show_values: bool) -> String {
-    if !show_values {
-        return key.key.chars().take(DIGITS).collect();
-    }
-    let pairs: Vec<_> = key.values.iter().map(|pair| format!("{}={}", pair.name, pair.value)).collect();
-    visible(&pairs.join(" "))
 }
 
 fn draw_events(frame: &mut Frame<'_>, area: Rect, sample: &Sample, colours: Colours) {
