@@ -141,6 +141,15 @@ fn broken_yaml_is_named_by_line() {
 }
 
 #[test]
+fn a_list_in_place_of_one_value_and_the_reverse_say_what_to_write() {
+    check_error(
+        "addresses: { trusted_proxies: 10.0.0.0/8 }\n",
+        ":1:31: addresses.trusted_proxies: expected a list; write the values in brackets, such as [a, b]",
+    );
+    check_error("rules: [a.yaml]\n", ":1:8: rules: expected one value; write it without brackets or fields");
+}
+
+#[test]
 fn header_names_fold_to_lower_case() {
     let config = Config::from_yaml("n", "authorize: { headers: { X-Plan: plan } }").expect("valid");
     assert_eq!(config.authorize.headers, BTreeMap::from([("x-plan".to_owned(), "plan".to_owned())]));

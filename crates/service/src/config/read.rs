@@ -88,6 +88,8 @@ fn from_yaml_error(file: &str, field: &str, error: &serde_saphyr::Error, example
     let text = match text {
         "expected mapping start" if matches!(field, "" | "." | "?") => &expected_fields,
         "expected mapping start" => "expected fields; indent `name: value` lines below it, or remove it",
+        "expected sequence start" => "expected a list; write the values in brackets, such as [a, b]",
+        "expected string scalar" => "expected one value; write it without brackets or fields",
         "cannot deserialize null into string; use Option<String>" => {
             "it has no value; write one, or remove it"
         }
