@@ -10,7 +10,8 @@ use leasehold_limit::{Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::codec::codec;
-use super::event::{Change, Charge, Event};
+use super::dated_credit::{Usage, charged_by};
+use super::event::{Change, Charge};
 use crate::{LimitSpec, RefundItem, Shard};
 
 /// How long a local refund waits for its charge: twice the default lifetime of a lease.
@@ -135,37 +136,31 @@ impl Shard {
         }
     }
 
-    /// Credits another region's refund or reset, and keeps the rest for the charges that are still on their way.
-    /// Only a reset knows its `oldest_charge`.
-    pub(super) fn import_credit(
-        &mut self,
-        event: &Event,
-        units: u64,
-        oldest_charge: Option<Stamp>,
-        at: Stamp,
-    ) {
-        let is_refund = event.spec.limit.operation() == Operation::Refund;
-        let fraction = self.fraction_cleared_by(event.key, &event.spec, units, at).filter(|_| is_refund);
+    /// Credits the usage that another region's refund or reset has `removed`, and keeps the rest for the charges that are
+    /// still on their way.
+    pub(super) fn import_credit(&mut self, key: Key, spec: &LimitSpec, removed: &[Usage], at: Stamp) {
+        let Some(newest) = removed.iter().map(|usage| usage.at).max() else { return };
+        let removed =
+            removed.iter().filter(|usage| usage.at == newest || at < spec.limit.charge_expiry(1, usage.at));
+        let units = removed.clone().fold(0_u64, |sum, usage| sum.saturating_add(usage.units));
+        let is_refund = spec.limit.operation() == Operation::Refund;
+        let fraction = self.fraction_cleared_by(key, spec, units, at).filter(|_| is_refund);
+        let date = if self.has_dates(key, spec, at) { charged_by(&spec.limit, newest, at) } else { newest };
         // A later refund may have credited this one's charge. This one then has to offset that refund's charge instead.
-        let known = self.replication.pending_credits.get(&event.key).into_iter().flatten();
+        let known = self.replication.pending_credits.get(&key).into_iter().flatten();
         let latest = known
             .filter(|other| !other.has_expired(at))
-            .fold(event.at, |latest, other| latest.max(other.refunded_at));
-        let credited = match self.newer_usage_to_credit(event, oldest_charge, at) {
-            Some(newer_max) => {
-                let older = self.credit_until(event.key, &event.spec, units, latest, at);
-                older + self.credit(event.key, &event.spec, newer_max.min(units - older), at)
-            }
-            None => self.credit(event.key, &event.spec, units, at),
-        };
-        self.log_credit_for_reservations(event.key, &event.spec, units, at);
+            .fold(date, |latest, other| latest.max(other.refunded_at));
+        let credited = removed
+            .fold(0_u64, |sum, &usage| sum.saturating_add(self.credit_dated(key, spec, usage, latest, at)));
+        self.log_credit_for_reservations(key, spec, units, at);
         let rest = if units == u64::MAX { 0 } else { units - credited };
-        let mut credit = PendingCredit::remote(rest, event.at, &event.spec);
+        let mut credit = PendingCredit::remote(rest, date, spec);
         if rest > 0 || fraction.is_some() {
             credit.refunded_at = latest;
         }
-        self.keep_pending_credit(event.key, credit, credited, at);
-        self.keep_rest_of_token(event.key, credit, fraction, at);
+        self.keep_pending_credit(key, credit, credited, at);
+        self.keep_rest_of_token(key, credit, fraction, at);
     }
 
     /// If a refund of `units` clears a bucket's usage, and its last token finds less than half a token to credit: the time
@@ -214,11 +209,14 @@ impl Shard {
         Some(std::mem::take(&mut credit.units))
     }
 
-    /// Charges units again that two regions have both credited.
-    pub(super) fn undo_credit(&mut self, key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) {
-        if units > 0 {
-            self.charge_and_export(key, spec, units, UNDONE_CREDIT_SINCE, at);
-            self.apply_pending_credits(key, spec, units, UNDONE_CREDIT_SINCE, at);
+    /// Charges usage again that two regions have both credited.
+    pub(super) fn undo_credit(&mut self, key: Key, spec: &Arc<LimitSpec>, credited: &[Usage], at: Stamp) {
+        for &usage in credited {
+            let usage = if self.has_dates(key, spec, at) { usage } else { Usage { at, ..usage } };
+            if usage.units > 0 && at < spec.limit.charge_expiry(usage.units, usage.at) {
+                self.charge_and_export(key, spec, usage, UNDONE_CREDIT_SINCE, at);
+                self.apply_pending_credits(key, spec, usage, UNDONE_CREDIT_SINCE, at);
+            }
         }
     }
 
@@ -234,12 +232,12 @@ impl Shard {
         }
     }
 
-    /// Offsets `units` that have just been charged, and were spent at `since` or later.
+    /// Offsets usage that has just been charged, and was spent at `since` or later.
     pub(super) fn apply_pending_credits(
         &mut self,
         key: Key,
         spec: &Arc<LimitSpec>,
-        mut units: u64,
+        Usage { at: charged_at, mut units }: Usage,
         since: Stamp,
         at: Stamp,
     ) {
@@ -247,7 +245,13 @@ impl Shard {
         for credit in &mut credits {
             if units.min(credit.units) > 0 && !credit.has_expired(at) && since <= credit.refunded_at {
                 let credited = if credit.fraction == Nanos::ZERO {
-                    self.credit(key, spec, units.min(credit.units), at)
+                    self.credit_dated(
+                        key,
+                        spec,
+                        Usage { at: charged_at, units: units.min(credit.units) },
+                        charged_at,
+                        at,
+                    )
                 } else {
                     // A bucket deducts what it has refilled since the given time.
                     self.change_counter(key, spec, at, |limit, state, out| {
@@ -257,14 +261,13 @@ impl Shard {
                 };
                 (units, credit.units) = (units - credited, credit.units - credited);
                 if credit.is_local && credited > 0 {
-                    self.export(key, spec, at, Change::credit(credited));
+                    let date =
+                        if self.has_dates(key, spec, at) { charged_at.max(credit.refunded_at) } else { at };
+                    self.export(key, spec, date, Change::credit(credited));
                 }
             }
         }
         self.store_credits(key, credits, at);
-        if since == UNDONE_CREDIT_SINCE && units > 0 {
-            self.log_undone_credit(key, spec, units, at);
-        }
     }
 
     /// Removes up to `units` of usage, and returns how many.

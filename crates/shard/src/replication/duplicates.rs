@@ -8,6 +8,7 @@ use std::sync::Arc;
 use leasehold_limit::Operation;
 use leasehold_model::{RequestId, Stamp, TenantId};
 
+use super::dated_credit::{Usage, take_newest, total_units};
 use super::event::{Change, Effect, Event};
 use super::export::may_retry_in_other_region;
 use super::{Replication, hold_key};
@@ -47,8 +48,10 @@ impl Shard {
                 if effect.is_refund() {
                     self.cancel_pending_credit(*key, charged_at);
                     // Only what both regions credited was credited twice.
-                    let credited = self.most_credited_by(from, theirs.id, index).unwrap_or(u64::MAX);
-                    self.undo_credit(*key, spec, credited.min(*units), at);
+                    let mut own =
+                        self.credited_by(from, theirs.id, index).unwrap_or_else(|| effect.credited.clone());
+                    let twice = total_units(&own).min(*units);
+                    self.undo_credit(*key, spec, &take_newest(&mut own, twice, at), at);
                 } else {
                     self.roll_back_charge(&RefundItem { key: *key, cost: *units, charged_at }, at);
                 }
@@ -75,20 +78,28 @@ impl Shard {
         }
     }
 
-    /// The most that effect `index` of this region's refund `id` has credited. `None` if the stream to `peer` lacks its reply.
-    fn most_credited_by(&self, peer: usize, id: RequestId, index: usize) -> Option<u64> {
+    /// What effect `index` of this region's refund `id` has credited, at most. `None` if the stream to `peer` lacks its reply.
+    fn credited_by(&self, peer: usize, id: RequestId, index: usize) -> Option<Vec<Usage>> {
         let link = &self.replication.links[peer];
         let mut since = link.send_window.iter().skip_while(|own| own.reply_id() != Some(id));
         let Change::Reply { effects, .. } = &since.next()?.change else { return None };
         let effect = effects.get(index)?;
         // The part that had to wait for its charge is exported as it is credited.
-        let credited_later = since
+        let mut credited_later = since
             .chain(link.merged_backlog.get(&effect.key).into_iter().flatten())
             .chain(&self.replication.staged_events)
             .filter(|own| own.key == effect.key)
-            .map(|own| if let Change::Credit { units, .. } = own.change { units } else { 0 })
-            .fold(0, u64::saturating_add);
-        Some(effect.units.saturating_add(credited_later.min(effect.uncredited_units)))
+            .filter(|own| matches!(own.change, Change::Credit { .. }))
+            .filter_map(Event::credited_usage)
+            .collect::<Vec<_>>();
+        let units = total_units(&credited_later);
+        Some(
+            [
+                take_newest(&mut credited_later, units.min(effect.uncredited_units), Stamp::ZERO),
+                effect.credited.clone(),
+            ]
+            .concat(),
+        )
     }
 
     /// Undoes a settlement in the same way as a request, if `credit` removes a hold that this region has removed too.
@@ -105,7 +116,7 @@ impl Shard {
             self.roll_back_charge(&RefundItem { key, cost: charge.units, charged_at: settled_at }, at);
         } else if let Change::Credit { units, .. } | Change::Rollback { units, .. } = change {
             let limit = spec.limit.clone().with_operation(Operation::Check);
-            self.undo_credit(key, &Arc::new(LimitSpec { limit, ..*spec }), units, at);
+            self.undo_credit(key, &Arc::new(LimitSpec { limit, ..*spec }), &[Usage { at, units }], at);
         }
         Some(())
     }
@@ -119,11 +130,12 @@ impl Shard {
         let own = unseen.find(|own| own.reply_id() == Some(id))?.clone();
         let Change::Reply { reply, effects } = own.change else { return None };
         self.mark_undone(id, reply.tenant, at).then_some(())?;
-        for Effect { key, spec, units, uncredited_units, .. } in effects {
+        for Effect { key, spec, mut credited, uncredited_units, .. } in effects {
             let credited_later = self
                 .cancel_pending_credit(key, own.at)
                 .map_or(0, |left| uncredited_units.saturating_sub(left));
-            self.undo_credit(key, &spec, units.saturating_add(credited_later), at);
+            credited.push(Usage { at: own.at, units: credited_later });
+            self.undo_credit(key, &spec, &credited, at);
         }
         Some(())
     }

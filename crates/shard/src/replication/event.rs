@@ -8,6 +8,7 @@ use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use super::Topology;
 use super::claim::Claim;
 use super::codec::codec;
+use super::dated_credit::Usage;
 use super::reset::{ResetId, ResetTotal};
 use crate::{CachedReply, LimitSpec};
 
@@ -18,6 +19,7 @@ pub(super) struct Event {
     pub(super) spec: Arc<LimitSpec>,
     /// Counts the sender's log entries that had events.
     pub(super) version: u64,
+    /// Under a sliding log or counter, a refund and its undoing have the date of the usage that they concern.
     pub(super) at: Stamp,
     pub(super) change: Change,
 }
@@ -40,6 +42,8 @@ pub(super) enum Change {
         id: ResetId,
         /// How many events of each region's stream the sender had applied.
         received_count: Vec<u64>,
+        /// What this reset removed from a sliding log or counter, oldest first.
+        removed: Vec<Usage>,
     },
     /// The sender's usage that other resets have removed, and that the reset `id` had not seen.
     ResetCorrection {
@@ -109,6 +113,8 @@ pub(crate) struct Effect {
     pub(super) had_to_fit: u64,
     /// The part of a refund that found no usage to credit.
     pub(super) uncredited_units: u64,
+    /// The `units` of a refund by date, oldest first.
+    pub(super) credited: Vec<Usage>,
     /// See [`Shard::fraction_cleared_by`](crate::Shard::fraction_cleared_by).
     pub(super) fraction: Option<Nanos>,
 }
@@ -155,13 +161,13 @@ codec!(enum Change {
     4 => Claim { claim, claim_increase, replaces_earlier_claim },
     5 => Reply { reply, effects },
     6 => Revoke { id, charged_at },
-    7 => Reset { total, id, received_count },
+    7 => Reset { total, id, received_count, removed },
     8 => ResetCorrection { id, units, until },
     9 => ResetTotal { total },
     10 => LockoutCorrection { before, after },
 });
 codec!(Charge { units, had_to_fit, unclaimed_units, since, refilled_after });
-codec!(Effect { key, spec, units, had_to_fit, uncredited_units, fraction });
+codec!(Effect { key, spec, units, had_to_fit, uncredited_units, credited, fraction });
 codec!(Frame {
     epoch,
     from_region,
@@ -229,6 +235,17 @@ impl Event {
         if let Change::Reply { effects, .. } = &self.change { effects } else { &[] }
     }
 
+    /// What a refund, settlement or rollback has removed.
+    pub(super) fn credited_usage(&self) -> Option<Usage> {
+        if let Change::Rollback { units, charged_at } = self.change {
+            Some(Usage { at: charged_at, units })
+        } else if let Change::Credit { units, reserved_at } = self.change {
+            Some(Usage { at: reserved_at.unwrap_or(self.at), units })
+        } else {
+            None
+        }
+    }
+
     pub(super) fn reply_id(&self) -> Option<RequestId> {
         if let Change::Reply { reply, .. } = &self.change { Some(reply.id) } else { None }
     }
@@ -288,11 +305,11 @@ impl Frame {
             }
             if let Change::Charge { charge: Charge { since: stamp, .. } }
             | Change::Credit { reserved_at: Some(stamp), .. }
-            | Change::Reset { total: ResetTotal { oldest_charge: Some(stamp), .. }, .. }
-            | Change::ResetTotal { total: ResetTotal { oldest_charge: Some(stamp), .. } }
             | Change::Rollback { charged_at: stamp, .. } = &mut event.change
             {
                 shift(stamp);
+            } else if let Change::Reset { removed, .. } = &mut event.change {
+                removed.iter_mut().for_each(|usage| shift(&mut usage.at));
             }
         }
         self.sent_at = now;

@@ -12,6 +12,7 @@ use leasehold_limit::Operation;
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 
 use super::credit::PendingCredit;
+use super::dated_credit::{Usage, bounded, take_newest};
 use super::event::{Change, Charge, Effect, Event};
 use super::{is_pending, units_that_must_fit};
 use crate::evaluate::Evaluation;
@@ -43,6 +44,7 @@ impl Shard {
                 units: 0,
                 had_to_fit: 0,
                 uncredited_units: 0,
+                credited: Vec::new(),
                 fraction: None,
             };
             if is_refund {
@@ -56,6 +58,9 @@ impl Shard {
                         }
                     });
                 (effect.units, effect.uncredited_units) = (cost.min(charged), cost.saturating_sub(charged));
+                if self.is_exported(key, spec) {
+                    effect.credited = self.usage_credited_by(&effect, &effects, evaluation.acquired.at);
+                }
                 if effects.iter().all(|earlier| earlier.key != key) {
                     effect.fraction = self.fraction_cleared_by(key, spec, cost, evaluation.acquired.at);
                 }
@@ -74,6 +79,23 @@ impl Shard {
         effects
     }
 
+    /// The usage that `refund` removes after the `earlier` effects of its acquire.
+    fn usage_credited_by(&self, refund: &Effect, earlier: &[Effect], at: Stamp) -> Vec<Usage> {
+        // Its charge may be one that this region lacks, so the dates here say nothing about it.
+        if refund.uncredited_units > 0 {
+            return (refund.units > 0).then_some(Usage { at, units: refund.units }).into_iter().collect();
+        }
+        let mut usage = self.dated_usage(refund.key, &refund.spec, at);
+        for effect in earlier.iter().filter(|effect| effect.key == refund.key && effect.units > 0) {
+            if effect.is_refund() {
+                take_newest(&mut usage, effect.units, at);
+            } else {
+                usage.push(Usage { at, units: effect.units });
+            }
+        }
+        bounded(&take_newest(&mut usage, refund.units, at))
+    }
+
     /// Exports the effects of a committed acquire, and its reply if a retry may arrive in another region.
     pub(crate) fn export_acquire(
         &mut self,
@@ -87,11 +109,14 @@ impl Shard {
                 self.export_charge(*key, spec, at, Charge::new(*units, effect.had_to_fit, at));
                 continue;
             }
+            for usage in &effect.credited {
+                self.export(*key, spec, usage.at, Change::credit(usage.units));
+            }
             // Even a refund of nothing may have carried the counter over to new rules, and the peers must follow.
-            if *units > 0
-                || self.table.get(*key).is_some_and(|counter| self.limits.get(counter.limit).carried >= at)
+            if *units == 0
+                && self.table.get(*key).is_some_and(|counter| self.limits.get(counter.limit).carried >= at)
             {
-                self.export(*key, spec, at, Change::credit(*units));
+                self.export(*key, spec, at, Change::credit(0));
             }
             self.log_credit_for_reservations(*key, spec, *units, at);
             if self.is_exported(*key, spec) || self.is_leased(*key) {
@@ -127,7 +152,7 @@ impl Shard {
         if units > 0 && (self.is_exported(key, spec) || self.replication.pending_credits.contains_key(&key)) {
             let spec = Arc::new(spec.clone());
             self.export(key, &spec, at, Change::Charge { charge: Charge::new(units, units, since) });
-            self.apply_pending_credits(key, &spec, units, since, at);
+            self.apply_pending_credits(key, &spec, Usage { at, units }, since, at);
         }
     }
 

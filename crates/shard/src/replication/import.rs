@@ -11,6 +11,7 @@ use std::slice;
 use leasehold_limit::{Algorithm, Limit, Outstanding, State, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
+use super::dated_credit::Usage;
 use super::event::{Change, Charge, Event};
 use super::{Exchange, Frame, Replication, peer_reply_id};
 use crate::evaluate::TouchedCounter;
@@ -18,7 +19,7 @@ use crate::refusal_id;
 use crate::{CachedReply, LimitSpec, RefundItem, Shard};
 
 /// A charge that is older than this was delayed by a fault.
-pub(super) const DELAYED: Nanos = Nanos::from_secs(2);
+const DELAYED: Nanos = Nanos::from_secs(2);
 
 /// Peers' replies are kept while a tenant uses less than one in this many of its reply slots.
 const REPLIES_DIVISOR: u32 = 2;
@@ -117,11 +118,12 @@ impl Shard {
                 self.overshoot =
                     self.overshoot.saturating_add(if spec.limit.is_strict() { 0 } else { excess });
                 // A refund may have arrived before this charge, whose tokens were spent at `since` or later.
-                self.apply_pending_credits(key, spec, charge.units, charge.since, at);
+                let usage = Usage { at: event.at, units: charge.units };
+                self.apply_pending_credits(key, spec, usage, charge.since, at);
             }
             &Change::Credit { units, .. } => {
                 self.undo_duplicate_settlement(from, event, at);
-                self.import_credit(event, units, None, at);
+                self.import_credit(key, spec, &[Usage { at: event.at, units }], at);
             }
             // A shaper takes no credit, and only a shadow rule has concurrent charges.
             Change::Reset { .. } if matches!(spec.limit.algorithm(), Algorithm::Shaper { .. }) => {

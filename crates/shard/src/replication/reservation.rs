@@ -12,6 +12,7 @@ use std::sync::Arc;
 use leasehold_limit::{Algorithm, CommitMode, Consistency, Decision, Limit, Operation, RegionCopy, State};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
+use super::dated_credit::Usage;
 use super::event::{Change, Charge};
 use crate::{Acquired, Demand, LimitSpec, Refund, RefundItem, Shard};
 
@@ -62,7 +63,7 @@ impl LimitSpec {
     }
 
     /// A sliding log that is stored wherever a counter under this limit is.
-    pub(super) fn side_log(&self, n: u64, period: Nanos) -> Self {
+    fn side_log(&self, n: u64, period: Nanos) -> Self {
         let log = Limit::new(Algorithm::SlidingLog, n, period.max(Nanos(1))).expect("the period is not zero");
         // Even beside a strict limit, each region decides on this log by what has reached it, without claims.
         let copy = self
@@ -115,7 +116,7 @@ impl Shard {
             }
             // `ask.min` is the reserved estimate, and `cost` the true one.
             if cost > demand.ask.min {
-                self.charge_and_export(key, &spec, cost - demand.ask.min, at, at);
+                self.charge_and_export(key, &spec, Usage { at, units: cost - demand.ask.min }, at, at);
             } else if cost < demand.ask.min && self.still_counts(key, &spec, charged_at, at) {
                 self.release(demand, &spec, demand.ask.min - cost, charged_at, at);
             }
@@ -125,8 +126,8 @@ impl Shard {
             }
         } else {
             self.release(demand, &spec, 1, charged_at, at);
-            self.charge_and_export(key, &spec, 1, at, at);
-            self.charge_and_export(hold, &hold_spec, 1, at, at);
+            self.charge_and_export(key, &spec, Usage { at, units: 1 }, at, at);
+            self.charge_and_export(hold, &hold_spec, Usage { at, units: 1 }, at, at);
         }
         Some(())
     }
@@ -152,14 +153,14 @@ impl Shard {
         &mut self,
         key: Key,
         spec: &Arc<LimitSpec>,
-        units: u64,
+        Usage { at: charged_at, units }: Usage,
         since: Stamp,
         at: Stamp,
     ) {
         self.change_counter(key, spec, at, |limit, state, out| {
-            limit.record_past(state, at, units, at, out.units())
+            limit.record_past(state, at, units, charged_at, out.units())
         });
-        self.export(key, spec, at, Change::Charge { charge: Charge::new(units, 0, since) });
+        self.export(key, spec, charged_at, Change::Charge { charge: Charge::new(units, 0, since) });
     }
 
     /// Credits the `unused` tokens of a reservation's charge, here and at the peers.

@@ -13,6 +13,7 @@ use leasehold_model::{Key, Nanos, Stamp};
 
 use super::codec::codec;
 use super::credit::PendingCredit;
+use super::dated_credit::{Usage, bounded, take_newest};
 use super::event::{Change, Event};
 use crate::{LimitSpec, Shard};
 
@@ -30,8 +31,6 @@ pub(super) struct ResetTotal {
     pub(super) until: Stamp,
     /// The latest reset. Reservations from before it have nothing left to credit.
     pub(super) at: Stamp,
-    /// The date of the oldest usage that they removed.
-    pub(super) oldest_charge: Option<Stamp>,
 }
 
 /// Orders a counter's resets. It is greater than that of every reset that its region knew of.
@@ -56,7 +55,7 @@ pub(super) struct Resets {
     uncleared: u64,
 }
 
-codec!(ResetTotal { units, until, at, oldest_charge });
+codec!(ResetTotal { units, until, at });
 codec!(ResetId { at, region });
 codec!(Resets { total, spec, latest, seen, corrections, uncleared });
 
@@ -67,6 +66,8 @@ struct Unseen {
     net: i128,
     /// The same without credits of earlier usage, which that reset removes anyway.
     usage: u64,
+    /// Those credits.
+    credited: Vec<Usage>,
     has_reset: bool,
     has_lockout: bool,
 }
@@ -79,13 +80,9 @@ impl Resets {
 
     /// Merges a total, and returns the units that it clears beyond those known here.
     fn merge(&mut self, other: ResetTotal) -> u64 {
-        let ResetTotal { units, until, at, oldest_charge } = self.total;
-        self.total = ResetTotal {
-            units: units.max(other.units),
-            until: until.max(other.until),
-            at: at.max(other.at),
-            oldest_charge: oldest_charge.into_iter().chain(other.oldest_charge).min(),
-        };
+        let ResetTotal { units, until, at } = self.total;
+        self.total =
+            ResetTotal { units: units.max(other.units), until: until.max(other.until), at: at.max(other.at) };
         u64::try_from(self.total.units - units).unwrap_or(u64::MAX)
     }
 }
@@ -106,15 +103,10 @@ impl Shard {
             let (region, units) = (self.replication.own_region(), self.refundable_usage(key, &spec, at));
             // Usage that was already credited here, although its charges are still on their way from other regions.
             let yet_to_arrive = self.pending_remote_credit(key, at);
-            let oldest_charge = self.oldest_charge(key, &spec, at);
+            let removed = bounded(&self.dated_usage(key, &spec, at));
             let resets = self.resets(key, &spec, at);
             let until = spec.limit.charge_expiry(units, at);
-            resets.merge(ResetTotal {
-                units: resets.total.units.saturating_add(units.into()),
-                until,
-                at,
-                oldest_charge,
-            });
+            resets.merge(ResetTotal { units: resets.total.units.saturating_add(units.into()), until, at });
             let (total, id) =
                 (resets.total, ResetId { at: at.max(resets.latest.at.after(Nanos(1))), region });
             resets.seen = total.units.saturating_sub(yet_to_arrive);
@@ -129,7 +121,7 @@ impl Shard {
             // A strict counter's guard keeps a second counter during a partition, which is credited too.
             self.record_in_guard(region, &credit_event(key, &spec, units, at));
             let received_count = self.replication.links.iter().map(|link| link.received_count).collect();
-            self.export(key, &spec, at, Change::Reset { total, id, received_count });
+            self.export(key, &spec, at, Change::Reset { total, id, received_count, removed });
         } else if let Some(until) = self.takeovers_charged_until()
             && self.replication.resets.len() < RECORDS_MAX
         {
@@ -150,12 +142,17 @@ impl Shard {
 
     /// Merges a peer's reset with those known here, and sends this region's correction.
     pub(super) fn import_reset(&mut self, from: usize, event: &Event, at: Stamp) {
-        let &Event { key, ref spec, change: Change::Reset { total, id, ref received_count }, .. } = event
+        let &Event {
+            key,
+            ref spec,
+            change: Change::Reset { total, id, ref received_count, ref removed },
+            ..
+        } = event
         else {
             return;
         };
         let own = self.replication.own_region();
-        let unseen = self.unseen(event, from, received_count.get(own).copied().unwrap_or(u64::MAX));
+        let mut unseen = self.unseen(event, from, received_count.get(own).copied().unwrap_or(u64::MAX));
         let resets = self.resets(key, spec, event.at);
         let total_before = resets.total.units;
         let units = resets.merge(ResetTotal { at: event.at, ..total });
@@ -174,8 +171,8 @@ impl Shard {
         let sent = resets.corrections.get(&own).copied().unwrap_or(0);
         let correction = saturate(i128::from(sent) + cleared_by_others + i128::from(undone));
         let (id, until) = (resets.latest, resets.total.until);
-        self.undo_credit(key, spec, undone, at);
-        self.credit_reset(from, event, units, total, at);
+        self.undo_credit(key, spec, &take_newest(&mut unseen.credited, undone, at), at);
+        self.credit_reset(from, event, units, removed, at);
         if correction > sent {
             self.export(key, spec, at, Change::ResetCorrection { id, units: correction, until });
             self.add_correction(own, event, (id, correction), at);
@@ -211,14 +208,18 @@ impl Shard {
     /// Credits what a corrected total clears beyond the one known here.
     pub(super) fn raise_reset_total(&mut self, from: usize, event: &Event, total: ResetTotal, at: Stamp) {
         let units = self.resets(event.key, &event.spec, event.at).merge(ResetTotal { at: event.at, ..total });
-        self.credit_reset(from, event, units, total, at);
+        self.credit_reset(from, event, units, &[], at);
     }
 
-    /// Credits the `units` of `total` that no earlier event has cleared here.
-    fn credit_reset(&mut self, from: usize, event: &Event, units: u64, total: ResetTotal, at: Stamp) {
-        let credit = credit_event(event.key, &event.spec, units, event.at);
-        self.record_in_guard(from, &credit);
-        self.import_credit(&credit, units, total.oldest_charge, at);
+    /// Credits the `units` of a total that no earlier event has cleared here. Concurrent resets have the oldest usage in common,
+    /// so those are the newest that this one `removed`.
+    fn credit_reset(&mut self, from: usize, event: &Event, units: u64, removed: &[Usage], at: Stamp) {
+        self.record_in_guard(from, &credit_event(event.key, &event.spec, units, event.at));
+        let mut usage = take_newest(&mut removed.to_vec(), units, event.at);
+        if usage.is_empty() {
+            usage.push(Usage { at: event.at, units });
+        }
+        self.import_credit(event.key, &event.spec, &usage, at);
     }
 
     /// Sums up this region's stream to `peer`, from `position` on: the events in the send window, the backlog that
@@ -234,6 +235,11 @@ impl Shard {
             .chain(&self.replication.staged_events);
         let mut unseen = Unseen::default();
         for event in events.filter(|event| event.key == key && !event.has_expired(at)) {
+            if let Some(Usage { at, units }) =
+                event.credited_usage().filter(|usage| usage.units > unseen.usage)
+            {
+                unseen.credited.push(Usage { at, units: units - unseen.usage });
+            }
             unseen.usage = usage_after(unseen.usage, &event.change);
             unseen.net += event.change.net_units();
             unseen.has_reset |= matches!(event.change, Change::Reset { .. });

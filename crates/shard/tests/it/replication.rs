@@ -1,7 +1,9 @@
 //! Peers under adversarial delivery: every order of a few steps, and long random schedules with one-way partitions.
 
 mod late_resets;
+mod races;
 mod rollbacks;
+mod schedules;
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -78,7 +78,7 @@ fn a_late_reset_removes_the_charge_that_undoes_a_concurrent_refund() {
 
 #[test]
 fn a_late_reset_finds_a_charge_that_debt_has_merged_into_a_newer_one() {
-    let mut peers = Peers::new(3, limit(Algorithm::SlidingLog, 20, YEAR), Consistency::Eventual);
+    let mut peers = Peers::new(3, limit(Algorithm::SlidingLog, 20, 60), Consistency::Eventual);
     peers.check(0, 10);
     peers.heal();
     peers.reset(0);

@@ -1,0 +1,65 @@
+//! Credits that race with charges, retries and resets in other regions.
+
+use super::schedules::Schedule;
+use super::schedules::Step::{self, Check, Deliver, Refund, Reset, Wait};
+use super::*;
+
+/// Requests 0, 1 and 2 cost 10, 30 and 70 tokens.
+#[track_caller]
+fn check(algorithms: &[Algorithm], seconds: u64, steps: &[Step], expected: u64) {
+    for algorithm in algorithms {
+        for consistency in [Consistency::Eventual, Consistency::Strict] {
+            let limit = limit(algorithm.clone(), schedules::N, seconds);
+            let used = Schedule { regions: 3, limit, consistency, steps: steps.into() }.run().used();
+            assert_eq!(used, [expected; 3], "{algorithm:?}, {consistency:?}");
+        }
+    }
+}
+
+const SLIDING: [Algorithm; 2] = [Algorithm::SlidingLog, Algorithm::SlidingCounter];
+
+#[test]
+fn a_refund_of_a_charge_that_has_expired_since_leaves_other_usage() {
+    let steps = [
+        Check { request: 0, region: 0 },
+        Deliver { from: 0, to: 1 },
+        Wait { seconds: 19 },
+        Refund { request: 0, region: 0 },
+        Wait { seconds: 1 },
+        Check { request: 1, region: 1 },
+    ];
+    check(&SLIDING, 10, &steps, 30);
+    check(&SLIDING[..1], 20, &steps, 30);
+}
+
+#[test]
+fn a_reset_whose_charges_have_partly_expired_leaves_the_usage_that_it_had_not_seen() {
+    let steps = [
+        Check { request: 0, region: 0 },
+        Wait { seconds: 25 },
+        Check { request: 1, region: 0 },
+        Check { request: 2, region: 1 },
+        Reset { region: 0 },
+        Wait { seconds: 11 },
+    ];
+    check(&SLIDING[..1], 30, &steps, 70);
+}
+
+#[test]
+fn a_refund_in_a_backlog_keeps_the_date_of_the_usage_that_it_removed() {
+    let mut peers = Peers::new(2, limit(Algorithm::SlidingLog, 10_000, 60), Consistency::Eventual);
+    peers.key.high += 1;
+    for _ in 0..8_200 {
+        peers.check(0, 1);
+    }
+    peers.key = KEY;
+    peers.check(0, 10);
+    peers.pass(20_000);
+    peers.check(1, 30);
+    peers.round(|from, _| from == 1);
+    peers.perform(0, Operation::Refund, 10);
+    peers.round(|_, _| false);
+    peers.heal();
+    peers.pass(40_000);
+    assert_eq!([0, 1].map(|region| peers.check(region, 0)), [10_000 - 20; 2]);
+}
