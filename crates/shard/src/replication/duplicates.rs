@@ -53,9 +53,26 @@ impl Shard {
                     let twice = total_units(&own).min(*units);
                     self.undo_credit(*key, spec, &take_newest(&mut own, twice, at), at);
                 } else {
-                    self.roll_back_charge(&RefundItem { key: *key, cost: *units, charged_at }, at);
+                    self.undo_charge(&RefundItem { key: *key, cost: *units, charged_at }, spec, at);
                 }
             }
+        }
+    }
+
+    /// Rolls back this region's charge for a call that a peer has charged too.
+    fn undo_charge(&mut self, item: &RefundItem, spec: &LimitSpec, at: Stamp) {
+        if self.table.get(item.key).is_some() {
+            self.roll_back_charge(item, at);
+        } else {
+            // A credit that overtook its own charge may have emptied this copy, while the others still count both.
+            let spec = Arc::new(LimitSpec { limit: spec.limit.stored(), ..*spec });
+            self.defer_rollback(item, &spec, at);
+            self.export(
+                item.key,
+                &spec,
+                at,
+                Change::Rollback { units: item.cost, charged_at: item.charged_at },
+            );
         }
     }
 
@@ -113,7 +130,7 @@ impl Shard {
         let id = RequestId { session: credit.key.high.into(), seq: settled_at.0 };
         self.mark_undone(id, spec.tenant, at).then_some(())?;
         if let Change::Charge { charge } = change {
-            self.roll_back_charge(&RefundItem { key, cost: charge.units, charged_at: settled_at }, at);
+            self.undo_charge(&RefundItem { key, cost: charge.units, charged_at: settled_at }, &spec, at);
         } else if let Change::Credit { units, .. } | Change::Rollback { units, .. } = change {
             let limit = spec.limit.clone().with_operation(Operation::Check);
             self.undo_credit(key, &Arc::new(LimitSpec { limit, ..*spec }), &[Usage { at, units }], at);

@@ -63,3 +63,14 @@ fn a_refund_in_a_backlog_keeps_the_date_of_the_usage_that_it_removed() {
     peers.pass(40_000);
     assert_eq!([0, 1].map(|region| peers.check(region, 0)), [10_000 - 20; 2]);
 }
+
+#[test]
+fn a_retried_check_counts_once_although_a_refund_has_emptied_its_counter() {
+    let steps = [
+        Check { request: 0, region: 2 },
+        Check { request: 0, region: 1 },
+        Check { request: 2, region: 1 },
+        Refund { request: 2, region: 2 },
+    ];
+    check(&schedules::ALGORITHMS, YEAR, &steps, 10);
+}
