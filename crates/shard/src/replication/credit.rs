@@ -210,7 +210,10 @@ impl Shard {
     }
 
     /// Charges usage again that two regions have both credited.
-    pub(super) fn undo_credit(&mut self, key: Key, spec: &Arc<LimitSpec>, credited: &[Usage], at: Stamp) {
+    pub(super) fn undo_credit(&mut self, key: Key, spec: &LimitSpec, credited: &[Usage], at: Stamp) {
+        // The pending credits that it satisfies are exported under this limit, and must not pass for new refunds.
+        let spec =
+            &Arc::new(LimitSpec { limit: spec.limit.clone().with_operation(Operation::Check), ..*spec });
         for &usage in credited {
             let usage = if self.has_dates(key, spec, at) { usage } else { Usage { at, ..usage } };
             if usage.units > 0 && at < spec.limit.charge_expiry(usage.units, usage.at) {

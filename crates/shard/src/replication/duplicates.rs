@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use leasehold_limit::Operation;
-use leasehold_model::{RequestId, Stamp, TenantId};
+use leasehold_model::{Key, RequestId, Stamp, TenantId};
 
 use super::dated_credit::{Usage, take_newest, total_units};
 use super::event::{Change, Effect, Event};
@@ -17,7 +17,7 @@ use crate::request_ids::refund_ids;
 use crate::{Acquire, CachedReply, LimitSpec, Refund, RefundItem, Reply, Shard};
 
 impl Shard {
-    /// Undoes a request that a region with a lower index has applied too, before either knew of the other.
+    /// Undoes a request that a peer has applied too, before either knew of the other. The higher index undoes what both did.
     pub(super) fn undo_duplicate(
         &mut self,
         from: usize,
@@ -31,6 +31,15 @@ impl Shard {
         };
         let (Reply::Acquired(own), Reply::Acquired(other)) = (&own.reply, &theirs.reply) else { return };
         let (charged_at, has_same_verdict) = (own.at, own.admitted == other.admitted);
+        let own_refunds = effects
+            .iter()
+            .any(Effect::is_refund)
+            .then(|| self.unacknowledged_effects(from, theirs.id))
+            .flatten();
+        self.undo_waiting_refunds(from, (theirs, effects), own_refunds.as_deref(), charged_at, at);
+        if from > self.replication.own_region() {
+            return;
+        }
         // A rollback leaves the unconditional effects, so each kind can have its twin in another region.
         for (is_unconditional, marked_id) in [(false, Refund::rollback_id(theirs.id)), (true, theirs.id)] {
             let twins = effects.iter().enumerate().filter(|(_, effect)| {
@@ -46,12 +55,10 @@ impl Shard {
             }
             for (index, effect @ Effect { key, spec, units, .. }) in twins {
                 if effect.is_refund() {
-                    self.cancel_pending_credit(*key, charged_at);
                     // Only what both regions credited was credited twice.
-                    let mut own =
-                        self.credited_by(from, theirs.id, index).unwrap_or_else(|| effect.credited.clone());
-                    let twice = total_units(&own).min(*units);
-                    self.undo_credit(*key, spec, &take_newest(&mut own, twice, at), at);
+                    let own = own_refunds.as_ref().and_then(|own| own.get(index)).unwrap_or(effect);
+                    let twice = take_newest(&mut own.credited.clone(), own.units.min(*units), at);
+                    self.undo_credit(*key, spec, &twice, at);
                 } else {
                     self.undo_charge(&RefundItem { key: *key, cost: *units, charged_at }, spec, at);
                 }
@@ -95,28 +102,54 @@ impl Shard {
         }
     }
 
-    /// What effect `index` of this region's refund `id` has credited, at most. `None` if the stream to `peer` lacks its reply.
-    fn credited_by(&self, peer: usize, id: RequestId, index: usize) -> Option<Vec<Usage>> {
+    /// What this region's request `id` did. `None` if the stream to `peer` lacks its reply.
+    fn unacknowledged_effects(&self, peer: usize, id: RequestId) -> Option<Vec<Effect>> {
+        let own = self.replication.links[peer].send_window.iter().rfind(|own| own.reply_id() == Some(id))?;
+        Some(own.effects().to_vec())
+    }
+
+    /// Of two regions that made the same refund, the one that found less usage stops waiting for the rest, and undoes what it
+    /// has credited of that. At a tie it is the earlier one, whose wait ends first.
+    fn undo_waiting_refunds(
+        &mut self,
+        from: usize,
+        (reply, theirs): (&CachedReply, &[Effect]),
+        own: Option<&[Effect]>,
+        refunded_at: Stamp,
+        at: Stamp,
+    ) {
+        let own_region = self.replication.own_region();
+        let yields = |(own, theirs): &(&Effect, &Effect)| {
+            own.uncredited_units > 0 && (own.units, refunded_at, from) < (theirs.units, reply.at, own_region)
+        };
+        let yielding: Vec<_> = own.unwrap_or(theirs).iter().zip(theirs).filter(yields).collect();
+        if yielding.is_empty() || !self.mark_undone(waiting_part_id(reply.id), reply.tenant, at) {
+            return;
+        }
+        for (Effect { key, spec, uncredited_units, .. }, _) in yielding {
+            let left = self.cancel_pending_credit(*key, refunded_at).unwrap_or(0);
+            let mut credited = self.credited_after_waiting(from, reply.id, *key);
+            let units = total_units(&credited).min(uncredited_units.saturating_sub(left));
+            self.undo_credit(*key, spec, &take_newest(&mut credited, units, at), at);
+        }
+    }
+
+    /// The pending credits of a counter that were exported to `peer` since the reply to `id`.
+    fn credited_after_waiting(&self, peer: usize, id: RequestId, key: Key) -> Vec<Usage> {
         let link = &self.replication.links[peer];
-        let mut since = link.send_window.iter().skip_while(|own| own.reply_id() != Some(id));
-        let Change::Reply { effects, .. } = &since.next()?.change else { return None };
-        let effect = effects.get(index)?;
-        // The part that had to wait for its charge is exported as it is credited.
-        let mut credited_later = since
-            .chain(link.merged_backlog.get(&effect.key).into_iter().flatten())
+        let since = link.send_window.iter().skip_while(|own| own.reply_id() != Some(id));
+        // They have the limit of the charge that they offset, unlike a refund that credits at once.
+        let has_waited = |own: &&Event| {
+            matches!(own.change, Change::Credit { reserved_at: None, .. })
+                && own.spec.limit.operation() != Operation::Refund
+        };
+        since
+            .chain(link.merged_backlog.get(&key).into_iter().flatten())
             .chain(&self.replication.staged_events)
-            .filter(|own| own.key == effect.key)
-            .filter(|own| matches!(own.change, Change::Credit { .. }))
+            .filter(|own| own.key == key)
+            .filter(has_waited)
             .filter_map(Event::credited_usage)
-            .collect::<Vec<_>>();
-        let units = total_units(&credited_later);
-        Some(
-            [
-                take_newest(&mut credited_later, units.min(effect.uncredited_units), Stamp::ZERO),
-                effect.credited.clone(),
-            ]
-            .concat(),
-        )
+            .collect()
     }
 
     /// Undoes a settlement in the same way as a request, if `credit` removes a hold that this region has removed too.
@@ -132,8 +165,7 @@ impl Shard {
         if let Change::Charge { charge } = change {
             self.undo_charge(&RefundItem { key, cost: charge.units, charged_at: settled_at }, &spec, at);
         } else if let Change::Credit { units, .. } | Change::Rollback { units, .. } = change {
-            let limit = spec.limit.clone().with_operation(Operation::Check);
-            self.undo_credit(key, &Arc::new(LimitSpec { limit, ..*spec }), &[Usage { at, units }], at);
+            self.undo_credit(key, &spec, &[Usage { at, units }], at);
         }
         Some(())
     }
@@ -195,6 +227,11 @@ impl Shard {
 /// The id under which a peer's reply is kept.
 pub(crate) const fn peer_reply_id(id: RequestId) -> RequestId {
     RequestId { session: id.session ^ u128::from_be_bytes(*b"reply-of-a-peer."), ..id }
+}
+
+/// The id under which the part of a refund that waited for its charge is undone.
+const fn waiting_part_id(id: RequestId) -> RequestId {
+    RequestId { session: id.session ^ u128::from_be_bytes(*b"rest-of-a-refund"), ..id }
 }
 
 /// The id that marks a request as undone in favour of a peer's copy.

@@ -231,7 +231,7 @@ impl Event {
         1 + self.effects().len()
     }
 
-    fn effects(&self) -> &[Effect] {
+    pub(super) fn effects(&self) -> &[Effect] {
         if let Change::Reply { effects, .. } = &self.change { effects } else { &[] }
     }
 

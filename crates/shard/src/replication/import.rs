@@ -163,9 +163,7 @@ impl Shard {
             Change::Claim { .. } => {}
             // A peer's reply is cached for retries that come here. `effects` are its charges and refunds.
             Change::Reply { reply, effects } if at.since(event.at) < self.bounds.retry_window => {
-                if from < self.replication.own_region() {
-                    self.undo_duplicate(from, reply, effects, at);
-                }
+                self.undo_duplicate(from, reply, effects, at);
                 if self.replies.slots_used_by(reply.tenant)
                     < self.bounds.replies_per_tenant_max / REPLIES_DIVISOR
                 {

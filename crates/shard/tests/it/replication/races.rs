@@ -74,3 +74,19 @@ fn a_retried_check_counts_once_although_a_refund_has_emptied_its_counter() {
     ];
     check(&schedules::ALGORITHMS, YEAR, &steps, 10);
 }
+
+#[test]
+fn a_refund_that_waits_for_its_charge_and_is_retried_credits_once() {
+    for (charged, first, second) in [(1, 0, 1), (0, 0, 1), (2, 0, 1)] {
+        let steps = [
+            Check { request: 0, region: first },
+            Check { request: 2, region: charged },
+            Refund { request: 2, region: first },
+            Refund { request: 2, region: second },
+            Check { request: 1, region: charged },
+            Deliver { from: charged, to: (charged + 1) % 3 },
+            Deliver { from: charged, to: (charged + 2) % 3 },
+        ];
+        check(&schedules::ALGORITHMS, YEAR, &steps, 40);
+    }
+}
