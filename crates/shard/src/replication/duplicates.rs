@@ -68,6 +68,9 @@ impl Shard {
 
     /// Rolls back this region's charge for a call that a peer has charged too.
     fn undo_charge(&mut self, item: &RefundItem, spec: &LimitSpec, at: Stamp) {
+        if self.is_cleared_by_reset(item.key, item.charged_at) {
+            return;
+        }
         if self.table.get(item.key).is_some() {
             self.roll_back_charge(item, at);
         } else {

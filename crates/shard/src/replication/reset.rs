@@ -53,11 +53,13 @@ pub(super) struct Resets {
     corrections: BTreeMap<usize, u64>,
     /// This region's usage that no reset has seen.
     uncleared: u64,
+    /// Some reset has seen each of this region's charges from before this time.
+    cleared_before: Stamp,
 }
 
 codec!(ResetTotal { units, until, at });
 codec!(ResetId { at, region });
-codec!(Resets { total, spec, latest, seen, corrections, uncleared });
+codec!(Resets { total, spec, latest, seen, corrections, uncleared, cleared_before });
 
 /// What this region did to a counter that a peer's reset had not seen.
 #[derive(Debug, Default)]
@@ -68,6 +70,8 @@ struct Unseen {
     usage: u64,
     /// Those credits.
     credited: Vec<Usage>,
+    /// The date of the first charge.
+    since: Option<Stamp>,
     has_reset: bool,
     has_lockout: bool,
 }
@@ -111,6 +115,7 @@ impl Shard {
                 (resets.total, ResetId { at: at.max(resets.latest.at.after(Nanos(1))), region });
             resets.seen = total.units.saturating_sub(yet_to_arrive);
             (resets.latest, resets.corrections, resets.uncleared) = (id, BTreeMap::new(), 0);
+            resets.cleared_before = at;
             // Holders have spent an unknown part of their leases, and report it when they are recalled.
             self.keep_pending_credit(
                 key,
@@ -140,6 +145,11 @@ impl Shard {
         of_record(key).max(of_record(unused_key(key)))
     }
 
+    /// Whether a reset has removed the charge that this region made at `charged_at`.
+    pub(super) fn is_cleared_by_reset(&self, key: Key, charged_at: Stamp) -> bool {
+        self.replication.resets.get(&key).is_some_and(|resets| charged_at < resets.cleared_before)
+    }
+
     /// Merges a peer's reset with those known here, and sends this region's correction.
     pub(super) fn import_reset(&mut self, from: usize, event: &Event, at: Stamp) {
         let &Event {
@@ -158,6 +168,7 @@ impl Shard {
         let units = resets.merge(ResetTotal { at: event.at, ..total });
         let uncleared_before = resets.uncleared;
         resets.uncleared = uncleared_before.min(unseen.usage);
+        resets.cleared_before = resets.cleared_before.max(unseen.since.unwrap_or(event.at));
         // Usage that was credited here, and now again by the reset.
         let credited = i128::from(unseen.usage) - unseen.net;
         let undone = at_most(saturate(credited), total.units);
@@ -235,12 +246,19 @@ impl Shard {
             .chain(&self.replication.staged_events);
         let mut unseen = Unseen::default();
         for event in events.filter(|event| event.key == key && !event.has_expired(at)) {
-            if let Some(Usage { at, units }) =
-                event.credited_usage().filter(|usage| usage.units > unseen.usage)
+            if let Some(Usage { at, units }) = event.credited_usage() {
+                // A refund takes the newest usage. A rollback or settlement names its charge, which the reset may have seen.
+                let is_refund = matches!(event.change, Change::Credit { reserved_at: None, .. });
+                let is_unseen = is_refund || unseen.since.is_some_and(|since| since <= at);
+                let own = if is_unseen { units.min(unseen.usage) } else { 0 };
+                unseen.usage -= own;
+                unseen.credited.push(Usage { at, units: units - own });
+            } else if let Change::Charge { charge } = event.change
+                && !charge.undoes_credit()
             {
-                unseen.credited.push(Usage { at, units: units - unseen.usage });
+                unseen.usage = unseen.usage.saturating_add(charge.units);
+                unseen.since = Some(unseen.since.map_or(charge.since, |since| since.min(charge.since)));
             }
-            unseen.usage = usage_after(unseen.usage, &event.change);
             unseen.net += event.change.net_units();
             unseen.has_reset |= matches!(event.change, Change::Reset { .. });
             if let Change::Lockout { shortfall } = event.change {

@@ -90,3 +90,15 @@ fn a_refund_that_waits_for_its_charge_and_is_retried_credits_once() {
         check(&schedules::ALGORITHMS, YEAR, &steps, 40);
     }
 }
+
+#[test]
+fn a_retried_check_that_a_reset_has_cleared_is_not_credited_again() {
+    let [first, retry] = [0, 1].map(|region| Check { request: 0, region });
+    let later = Check { request: 2, region: 1 };
+    for steps in [
+        [first, retry, Deliver { from: 1, to: 0 }, Reset { region: 0 }, later],
+        [first, Reset { region: 0 }, retry, Reset { region: 1 }, later],
+    ] {
+        check(&schedules::ALGORITHMS, YEAR, &steps, 70);
+    }
+}
