@@ -10,7 +10,7 @@ use leasehold_limit::{Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::codec::codec;
-use super::dated_credit::{Usage, charged_by};
+use super::dated_credit::{Usage, charged_by, slides};
 use super::event::{Change, Charge};
 use crate::{LimitSpec, RefundItem, Shard};
 
@@ -139,9 +139,9 @@ impl Shard {
     /// Credits the usage that another region's refund or reset has `removed`, and keeps the rest for the charges that are
     /// still on their way.
     pub(super) fn import_credit(&mut self, key: Key, spec: &LimitSpec, removed: &[Usage], at: Stamp) {
-        let Some(newest) = removed.iter().map(|usage| usage.at).max() else { return };
-        let removed =
-            removed.iter().filter(|usage| usage.at == newest || at < spec.limit.charge_expiry(1, usage.at));
+        let counts = |usage: &&Usage| !slides(&spec.limit) || at < spec.limit.charge_expiry(1, usage.at);
+        let removed = removed.iter().filter(counts);
+        let Some(newest) = removed.clone().map(|usage| usage.at).max() else { return };
         let units = removed.clone().fold(0_u64, |sum, usage| sum.saturating_add(usage.units));
         let is_refund = spec.limit.operation() == Operation::Refund;
         let fraction = self.fraction_cleared_by(key, spec, units, at).filter(|_| is_refund);

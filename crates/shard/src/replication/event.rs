@@ -42,7 +42,7 @@ pub(super) enum Change {
         id: ResetId,
         /// How many events of each region's stream the sender had applied.
         received_count: Vec<u64>,
-        /// What this reset removed from a sliding log or counter, oldest first.
+        /// Of a sliding log or counter: what earlier resets removed, and then what this one did, oldest first.
         removed: Vec<Usage>,
     },
     /// The sender's usage that other resets have removed, and that the reset `id` had not seen.

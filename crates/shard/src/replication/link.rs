@@ -16,7 +16,7 @@ use std::mem::discriminant;
 use leasehold_model::Key;
 
 use super::codec::codec;
-use super::dated_credit::{bounded, slides};
+use super::dated_credit::slides;
 use super::event::{Change, Event};
 
 /// Unacknowledged events that are kept one by one: 16,000 a second and shard at a round trip of half a second.
@@ -142,11 +142,6 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
                 Change::LockoutCorrection { before, after },
             ) => {
                 (*before, *after) = (before.saturating_add(*old_before), after.saturating_add(*old_after));
-            }
-            (Change::Reset { removed: old, .. }, Change::Reset { removed, .. }) => {
-                removed.append(old);
-                removed.sort_by_key(|usage| usage.at);
-                *removed = bounded(removed);
             }
             // It concerned an earlier lockout.
             (Change::LockoutCorrection { before, after }, Change::Lockout { .. }) => {

@@ -107,8 +107,14 @@ impl Shard {
             let (region, units) = (self.replication.own_region(), self.refundable_usage(key, &spec, at));
             // Usage that was already credited here, although its charges are still on their way from other regions.
             let yet_to_arrive = self.pending_remote_credit(key, at);
-            let removed = bounded(&self.dated_usage(key, &spec, at));
+            let (has_dates, mut removed) =
+                (self.has_dates(key, &spec, at), bounded(&self.dated_usage(key, &spec, at)));
             let resets = self.resets(key, &spec, at);
+            // A peer may have missed the earlier resets in the total, or forgotten them.
+            if has_dates && resets.total.units > 0 {
+                removed
+                    .insert(0, Usage { at: resets.total.at, units: at_most(u64::MAX, resets.total.units) });
+            }
             let until = spec.limit.charge_expiry(units, at);
             resets.merge(ResetTotal { units: resets.total.units.saturating_add(units.into()), until, at });
             let (total, id) =

@@ -46,6 +46,19 @@ fn a_reset_whose_charges_have_partly_expired_leaves_the_usage_that_it_had_not_se
 }
 
 #[test]
+fn a_repeated_reset_does_not_remove_the_expired_usage_of_the_first_again() {
+    let steps = [
+        Check { request: 0, region: 0 },
+        Reset { region: 0 },
+        Wait { seconds: 25 },
+        Check { request: 2, region: 1 },
+        Reset { region: 0 },
+        Wait { seconds: 11 },
+    ];
+    check(&SLIDING[..1], 30, &steps, 70);
+}
+
+#[test]
 fn a_refund_in_a_backlog_keeps_the_date_of_the_usage_that_it_removed() {
     let mut peers = Peers::new(2, limit(Algorithm::SlidingLog, 10_000, 60), Consistency::Eventual);
     peers.key.high += 1;
