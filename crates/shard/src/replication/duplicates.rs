@@ -89,13 +89,14 @@ impl Shard {
     /// Takes the charges that are being rolled back out of the queued replies to `id`. A peer that has yet to get the reply
     /// then keeps its own attempt.
     pub(crate) fn withdraw_queued_charges(&mut self, id: RequestId) {
-        if self.cached_reply(id).is_none() {
-            return;
-        }
+        let Some(replied_at) = self.cached_reply(id).map(|reply| reply.at) else { return };
         let Replication { links, staged_events, .. } = &mut self.replication;
-        let is_reply = |event: &&mut Event| event.reply_id() == Some(id);
-        let queued = links.iter_mut().filter_map(|link| link.send_window.iter_mut().rfind(is_reply));
-        for event in queued.chain(staged_events.iter_mut().rfind(is_reply)) {
+        // The search ends at the reply, or at the first event that was queued before it.
+        let ends_search =
+            |event: &&mut Event| event.reply_id() == Some(id) || event.was_queued_before(replied_at);
+        let queued = links.iter_mut().filter_map(|link| link.send_window.iter_mut().rfind(ends_search));
+        let found = queued.chain(staged_events.iter_mut().rfind(ends_search));
+        for event in found.filter(|event| event.reply_id() == Some(id)) {
             let Change::Reply { effects, .. } = &mut event.change else { continue };
             for effect in
                 effects.iter_mut().filter(|effect| !effect.spec.limit.operation().is_unconditional())

@@ -250,6 +250,13 @@ impl Event {
         if let Change::Reply { reply, .. } = &self.change { Some(reply.id) } else { None }
     }
 
+    /// Whether its date shows that it was queued before `at`. Credits, undoings and expired leases can have earlier dates.
+    pub(super) fn was_queued_before(&self, at: Stamp) -> bool {
+        self.at < at
+            && (matches!(self.change, Change::Reply { .. } | Change::Revoke { .. } | Change::Rollback { .. })
+                || matches!(self.change, Change::Charge { charge } if charge.had_to_fit > 0))
+    }
+
     /// Whether it credits a one-token counter, as a settlement does with its hold.
     pub(super) fn may_remove_hold(&self) -> bool {
         matches!(self.change, Change::Credit { .. }) && self.spec.limit.n() == 1
