@@ -2,6 +2,8 @@
 domain: envoy
 # While a counter's owner is unreachable, each process enforces the limit on the traffic that it sees.
 on_unavailable: best_effort
+# Envoy sends whole addresses. This counts IPv6 clients by /64, because each of them owns a network.
+normalize: { remote_address: ip }
 limits:
   # Each client address may try to log in three times in five seconds.
   - name: login
