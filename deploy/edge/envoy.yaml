@@ -50,7 +50,8 @@ static_resources:
               domains: ["*"]
               routes:
               # One descriptor for each group of actions; its entries are the attributes that rules.yaml names.
-              - match: { prefix: "/login" }
+              # A prefix would also take /login.css. Applications may ignore a trailing slash and ;parameters.
+              - match: { safe_regex: { regex: "/login/?(;.*)?" } }
                 route:
                   cluster: application
                   rate_limits:
