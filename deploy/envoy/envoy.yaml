@@ -52,7 +52,9 @@ static_resources:
             - name: all
               domains: ["*"]
               routes:
-              # One descriptor for each group of actions; its entries are the attributes that rules.yaml names.
+              # Each route sends one descriptor, whose entries are the attributes that rules.yaml names. Descriptors are
+              # matched separately, so a second one without the key would count as a request without a key.
+              #
               # A prefix would also take /login.css. Applications may ignore a trailing slash and ;parameters.
               - match: { safe_regex: { regex: "/login/?(;.*)?" } }
                 route:
@@ -62,18 +64,17 @@ static_resources:
                     - request_headers: { header_name: ':method', descriptor_key: method }
                     - generic_key: { descriptor_key: path, descriptor_value: /login }
                     - remote_address: {}
+                    # Without skip_if_absent, a request that lacks the header would not be checked at all.
+                    - &api_key
+                      request_headers: { header_name: x-api-key, descriptor_key: api_key, skip_if_absent: true }
               - match: { prefix: "/" }
                 route:
                   cluster: application
                   rate_limits:
-                  # Every client address.
                   - actions:
                     - request_headers: { header_name: ':method', descriptor_key: method }
                     - remote_address: {}
-                  # Every API key. Without the header Envoy sends no such descriptor.
-                  - actions:
-                    - request_headers: { header_name: ':method', descriptor_key: method }
-                    - request_headers: { header_name: x-api-key, descriptor_key: api_key }
+                    - *api_key
 
   clusters:
   - name: application
