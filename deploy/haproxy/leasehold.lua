@@ -14,12 +14,14 @@ local VARIABLES = {
 }
 
 local function build_request(txn, domain, timeout_ms)
+  -- `OPTIONS *` and `GET http://host` have no path.
+  local path = txn.sf:path()
   local lines = {
     ("GET /v1/authorize?domain=%s&timeout_ms=%s HTTP/1.1"):format(domain, timeout_ms),
     "connection: close",
     "x-forwarded-for: " .. txn.sf:src(),
     "x-original-method: " .. txn.sf:method(),
-    "x-original-uri: " .. txn.sf:path(),
+    "x-original-uri: " .. (path == "" and "/" or path),
   }
   for _, name in ipairs(FORWARDED_HEADERS) do
     local value = txn.f:req_fhdr(name, 1)
