@@ -13,15 +13,19 @@ local VARIABLES = {
   ["ratelimit-policy"] = "txn.limit_policy",
 }
 
-local function build_request(txn, domain, timeout_ms)
-  -- `OPTIONS *` and `GET http://host` have no path.
+-- HAProxy finds no path in `OPTIONS *` and `GET http://host`, nor in `*login`, which some routers take for /login.
+local function request_path(txn)
   local path = txn.sf:path()
+  return path ~= "" and path or "/" .. (txn.sf:url():match("^%*(.*)") or "")
+end
+
+local function build_request(txn, domain, timeout_ms)
   local lines = {
     ("GET /v1/authorize?domain=%s&timeout_ms=%s HTTP/1.1"):format(domain, timeout_ms),
     "connection: close",
     "x-forwarded-for: " .. txn.sf:src(),
     "x-original-method: " .. txn.sf:method(),
-    "x-original-uri: " .. (path == "" and "/" or path),
+    "x-original-uri: " .. request_path(txn),
   }
   for _, name in ipairs(FORWARDED_HEADERS) do
     local value = txn.f:req_fhdr(name, 1)
