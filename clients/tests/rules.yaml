@@ -13,6 +13,17 @@ limits:
   - { name: org, when: { path: '/orgs/{org}/keys' }, per: [user, org], limit: 1/hour }
   - { name: files, when: { path: '/drives/{drive}/files/*' }, per: [user, drive], limit: 1/hour }
 ---
+domain: buckets
+limits:
+  - { name: bucket, when: { path: '/files/{bucket}/*' }, per: [user, bucket], limit: 1/hour }
+  - { name: blocklist, when: { path: '/files/{bucket}/*' }, per: [bucket], limit: 1M/s }
+overrides:
+  - { limit: blocklist, values: [Evil], set: blocked }
+---
+domain: paths
+limits:
+  - { name: path, per: [user, path], limit: 1/hour }
+---
 domain: addresses
 limits:
   - { name: address, per: [user, ip], limit: 3/hour }

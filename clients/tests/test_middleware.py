@@ -127,6 +127,10 @@ def test_a_path_without_its_first_slash_is_limited(app: Subject) -> None:
     assert [app.request("POST admin/login").status for _ in range(2)] == [200, 429]
 
 
+def test_express_ignores_case_only_outside_parameters(node: str) -> None:
+    subprocess.run(["node", HERE / "../node/build/express-paths.js", node], check=True, timeout=TIMEOUT_SECONDS)
+
+
 def test_fastify_sends_the_path_that_its_router_saw(node: str) -> None:
     subprocess.run(["node", HERE / "../node/build/fastify-paths.js", node], check=True, timeout=TIMEOUT_SECONDS)
 

@@ -3,20 +3,15 @@
 
 import { unescape as percentDecode } from "node:querystring";
 import type { Request } from "express";
+import { foldCase, type Step } from "./express-case.js";
+import { innerLayers, type Layer, layersOf, type Match, match } from "./express-layer.js";
 import { respell, segmentsOf, withBraces } from "./path.js";
 
-interface Match {
-  path: string;
-  params: Record<string, unknown>;
-}
-
-interface Layer extends Match {
-  /** Older routers return a boolean, and store the match in the layer. */
-  match(path: string): boolean | Match;
-  route?: { path: unknown; methods: Record<string, boolean> };
-  handle: { stack?: Layer[] };
-  rawPath?: unknown;
-  regexp?: RegExp;
+/** A route or middleware that matches the request. */
+interface Candidate {
+  /** The mounts that lead to it, and then its own layer. */
+  steps: Step[];
+  route?: Route;
 }
 
 interface Route {
@@ -35,49 +30,73 @@ export function pathAndRoute(request: Request): { path: string[]; route?: string
   const mount = segmentsOf(app.path());
   const withinApp = sent.replace(new RegExp(`^(/+[^/]+){${mount.length}}`), "") || "/";
   const prefix = mount.map((segment) => `/${segment}`).join("");
-  let chosen: Route | undefined;
-  for (const candidate of routes((app._router ?? app.router).stack, withinApp, request.method.toLowerCase(), prefix)) {
-    // A wildcard before a more specific route is middleware that passes the request on.
-    if (!chosen || !candidate.wildcard) chosen = candidate;
-    if (!candidate.wildcard) break;
-  }
+  const { chosen, steps } = choose(
+    candidates(layersOf(app) ?? [], withinApp, request.method.toLowerCase(), prefix, []),
+  );
   const original = (path: string) => (isFromExpressWs(request) ? path.replace(/\/\.websocket$/, "") || "/" : path);
   const route = chosen && original(chosen.template);
   const { path, exact } = respell(original(sent), route);
-  // Handlers that no route describes also ignore case and a trailing slash. Rules match either value and count by the first.
+  // Handlers that no route describes also ignore case and a trailing slash.
   const folded = respell(path.toLowerCase().replace(/\/$/, "")).path;
-  return { path: [...new Set(exact && !chosen?.wildcard ? [path, folded] : [folded, path])], route };
+  const above = segmentsOf(sent)
+    .slice(0, mount.length)
+    .map((segment, index) => `/${/^\{\w+\}$/.test(withBraces(mount[index] ?? "")) ? segment : segment.toLowerCase()}`);
+  const slash = exact && !chosen?.wildcard && path.endsWith("/") ? "/" : "";
+  const counted = withLiterals(original(above.join("") + foldCase(withinApp, steps)), slash, route);
+  // Rules match any of these values, and count by the first that matches.
+  return { path: [...new Set([counted, folded, path])], route };
 }
 
-function* routes(stack: Layer[], path: string, method: string, prefix: string): Generator<Route> {
+/** The route, and the steps that describe the path. Without a specific route, those are the steps of all candidates. */
+function choose(matching: Iterable<Candidate>): { chosen?: Route; steps: Step[] } {
+  let chosen: Route | undefined;
+  const all = new Set<Step>();
+  for (const { route, steps } of matching) {
+    // A wildcard before a more specific route is middleware that passes the request on.
+    if (route && !route.wildcard) return { chosen: route, steps };
+    chosen ??= route;
+    for (const step of steps) all.add(step);
+  }
+  return { chosen, steps: [...all] };
+}
+
+/** Spells the segments in which no capital matters as the route does. */
+function withLiterals(folded: string, slash: string, route = ""): string {
+  const segments = segmentsOf(folded);
+  const declared = segmentsOf(route).map((literal, index) =>
+    /[A-Z]/.test(segments[index] ?? "") ? "{kept}" : literal,
+  );
+  return respell(folded, `/${declared.join("/")}`).path.replace(/\/$/, "") + slash || "/";
+}
+
+function* candidates(
+  stack: Layer[],
+  path: string,
+  method: string,
+  prefix: string,
+  outer: Step[],
+): Generator<Candidate> {
   for (const layer of stack) {
+    const methods = layer.route?.methods;
+    if (methods && !(methods[method] || methods._all || (method === "head" && methods.get))) continue;
+    const found = match(layer, path);
+    if (!found) continue;
+    const steps = layer.route || found.path ? [...outer, { layer, path }] : outer;
     if (layer.route) {
-      const { methods } = layer.route;
-      if ((methods[method] || methods._all || (method === "head" && methods.get)) && match(layer, path)) {
-        const aliases = [layer.route.path].flat();
-        const own = aliases.find((alias) => respell(path, withBraces(String(alias))).exact) ?? aliases[0];
-        yield typeof own === "string"
+      const aliases = [layer.route.path].flat();
+      const own = aliases.find((alias) => respell(path, withBraces(String(alias))).exact) ?? aliases[0];
+      const route =
+        typeof own === "string"
           ? { template: withBraces(prefix + (prefix && own === "/" ? "" : own)), wildcard: own.includes("*") }
           : { template: withBraces(prefix) + String(own), wildcard: true };
-      }
-    } else if (layer.handle.stack) {
-      const found = match(layer, path);
-      if (!found) continue;
-      const rest = path.slice(found.path.length).replace(/^\/?/, "/");
-      yield* routes(layer.handle.stack, rest, method, prefix + mountPath(layer, found));
+      yield { steps, route };
+      continue;
     }
-  }
-}
-
-function match(layer: Layer, path: string): Match | undefined {
-  const scratch: Layer = Object.create(layer);
-  try {
-    const result = scratch.match(path);
-    return result === true ? scratch : result || undefined;
-  } catch (error) {
-    // Express answers a malformed escape itself.
-    if (error instanceof URIError) return undefined;
-    throw error;
+    yield { steps };
+    const inner = innerLayers(layer);
+    if (!inner) continue;
+    const rest = path.slice(found.path.length).replace(/^\/?/, "/");
+    yield* candidates(inner, rest, method, prefix + mountPath(layer, found), steps);
   }
 }
 
