@@ -491,9 +491,11 @@ impl Connection<'_> {
 
     fn answered(&self, via: StreamChoice, answers: Vec<Answer>) -> Result<(), Ended> {
         let now = Instant::now();
+        let is_in_other_region =
+            |key| self.shared.rules.borrow().as_ref().is_some_and(|known| known.is_in_other_region(key));
         for answer in answers {
             let mut pending = self.shared.pending.lock();
-            if via == StreamChoice::Primary && pending.should_switch_node(&answer, now) {
+            if via == StreamChoice::Primary && pending.should_switch_node(&answer, is_in_other_region, now) {
                 return Err(Ended::NoOwner);
             }
             let rollback = pending.take_rollback(via, &answer);

@@ -81,6 +81,18 @@ impl Operation {
         others.iter().all(|other| other.key.low == first.key.low).then_some(first.key)
     }
 
+    /// Whether any of its counters is selected.
+    pub(super) fn names(&self, is_selected: impl Fn(Key) -> bool) -> bool {
+        match self {
+            Self::Lease { ask, .. } => is_selected(ask.key),
+            Self::Exact { what: RequestKind::Refund(items), .. } => {
+                items.iter().any(|item| is_selected(item.key))
+            }
+            Self::Exact { what: RequestKind::Reset(keys), .. } => keys.iter().copied().any(is_selected),
+            Self::Exact { what, .. } => demands(what).iter().any(|demand| is_selected(demand.key)),
+        }
+    }
+
     /// Whether it is still sent after its deadline: it has such a report or refund, and at most peeks beside those.
     pub(super) fn outlasts_deadline(&self) -> bool {
         let Self::Exact { limits, what: RequestKind::Acquire(demands) } = self else { return false };

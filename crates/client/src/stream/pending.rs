@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_limit::late::GRACE;
-use leasehold_model::RequestId;
+use leasehold_model::{Key, RequestId};
 use leasehold_router::{OpenIds, Pending, Session};
 use leasehold_shard::Settled;
 use leasehold_wire::lease::{Answer, BATCH_REQUESTS_MAX, Outcome, RequestBatch, UndecidedReason};
@@ -287,11 +287,22 @@ impl PendingRequests {
     }
 
     /// Updates the primary node's health from a response. Returns whether to switch to another node.
-    pub(super) fn should_switch_node(&mut self, answer: &Answer, now: Instant) -> bool {
+    ///
+    /// A lost region says nothing about the node. Leaving it could also move this holder to a third region, and to other
+    /// counters of its `scope: region` rules.
+    pub(super) fn should_switch_node(
+        &mut self,
+        answer: &Answer,
+        is_in_other_region: impl Fn(Key) -> bool,
+        now: Instant,
+    ) -> bool {
         let Outcome::Unanswered(why) = &answer.outcome else {
             self.reachability.record_reached(now);
             return false;
         };
+        if self.open.get(answer.tag).is_some_and(|open| open.traced.operation.names(is_in_other_region)) {
+            return false;
+        }
         let sent =
             self.queues.primary.in_flight.get(&answer.tag).filter(|_| *why == UndecidedReason::Unreachable);
         sent.is_some_and(|&sent| self.reachability.record_unreachable(sent, now))

@@ -84,6 +84,12 @@ impl KnownRules {
         })
     }
 
+    /// Whether the owner is in another region, although the node's region is a home too.
+    pub(super) fn is_in_other_region(&self, key: Key) -> bool {
+        self.source_set_and_region.as_deref().is_some_and(|(set, _)| !set.home_shards.is_empty())
+            && !self.is_in_nodes_region(key)
+    }
+
     /// Parses a complete set from a node in `region`.
     ///
     /// # Errors

@@ -386,12 +386,28 @@ fn a_primary_node_that_reaches_no_owner_gets_some_checks_of_healthy_shards() {
     enqueue_command(&mut pending, later(now, 5));
     let tag = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().asks[0].tag;
     assert_eq!(checks_on_primary(&mut pending), 0);
-    pending
-        .should_switch_node(&Answer { tag, outcome: Outcome::Unanswered(UndecidedReason::Unreachable) }, now);
+    pending.should_switch_node(&unreachable(tag), |_| false, now);
     // One check in 16 now tests whether the primary node reaches any owner.
     assert_eq!(checks_on_primary(&mut pending), 2);
-    pending.should_switch_node(&answer(tag), now);
+    pending.should_switch_node(&answer(tag), |_| false, now);
     assert_eq!(checks_on_primary(&mut pending), 0);
+}
+
+fn unreachable(tag: u64) -> Answer {
+    Answer { tag, outcome: Outcome::Unanswered(UndecidedReason::Unreachable) }
+}
+
+#[test]
+fn a_node_is_not_left_for_an_owner_in_a_lost_region() {
+    for is_in_other_region in [false, true] {
+        let (mut pending, now) = pending();
+        let demands = vec![Demand { key: Key::MIN, limit: 0, ask: TokenRequest::PEEK, shadow: false }];
+        let (query, caller) = (Operation::preview(vec![global(5)], demands).unwrap(), oneshot::channel().0);
+        pending.enqueue(None, query, (now, later(now, 5)), Responder::Caller(caller)).unwrap();
+        let tag = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().asks[0].tag;
+        let switches = pending.should_switch_node(&unreachable(tag), |_| is_in_other_region, later(now, 2));
+        assert_eq!(switches, !is_in_other_region);
+    }
 }
 
 /// Sends a command at `now`, answers it, and returns the watermarks that went with it.
