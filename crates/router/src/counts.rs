@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use leasehold_limit::Operation;
 use leasehold_shard::{Batch, Command, Demand};
 
+use crate::is_query;
+
 /// A metric that counts events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Count {
@@ -85,19 +87,16 @@ impl Meters {
         self.counts[count as usize].fetch_add(u64::try_from(many).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// Counts the requests in a batch for another region that a caller waits for. Transfers and
-    /// background leases are not counted.
+    /// Counts the checks in a batch that another region has answered. Queries, reports, transfers and background leases
+    /// are no checks.
     pub fn count_cross_region_checks(&self, batch: &Batch) {
         let is_awaited = |command: &&Command| match command {
             Command::Acquire(acquire) => {
-                // Both operations take over usage from another counter.
-                let is_transfer = |demand: &Demand| {
-                    matches!(
-                        demand.operation(&batch.limits),
-                        Operation::TransferIn { .. } | Operation::Import(_)
-                    )
+                use Operation::{Check, CheckWithin, Count, Overdraw};
+                let is_check = |demand: &Demand| {
+                    matches!(demand.operation(&batch.limits), Check | CheckWithin(_) | Overdraw | Count)
                 };
-                !acquire.demands.iter().any(is_transfer)
+                !is_query(command) && acquire.demands.iter().any(is_check)
             }
             // `need` is the tokens that requests are waiting for.
             Command::Lease(lease) => lease.ask.need > 0,

@@ -1,10 +1,11 @@
 //! Node metrics that are cheap to read.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leasehold_consensus::types::GroupId;
 use leasehold_gossip::Member;
-use leasehold_model::RefillRate;
+use leasehold_model::{NodeId, RefillRate};
 use leasehold_placement::NodeState;
 
 use super::{Cluster, Phase};
@@ -18,7 +19,8 @@ pub struct Gauges {
     pub replicas: u64,
     /// The number of shards that it serves as leader.
     pub leads: u64,
-    /// Shards that have a replica on this node, but no leader that it is in contact with.
+    /// Shards that have a replica on this node but no leader that it is in contact with, or have none here and a majority
+    /// that is silent in gossip.
     pub leaderless: u64,
     /// Whether it leads the control group.
     pub leads_control: bool,
@@ -61,6 +63,17 @@ impl Cluster {
         expected.filter(|(id, _)| !heard.get(**id).is_some_and(Member::is_live)).count() as u64
     }
 
+    /// Nobody else would report the shards of a lost region.
+    fn other_shards_without_quorum(&self) -> u64 {
+        let (me, heard, control) =
+            (self.0.data.node(), self.0.gossip.members(), Arc::clone(&self.0.control.borrow()));
+        let is_live = |node: &&NodeId| heard.get(**node).is_some_and(Member::is_live);
+        let others = control.map().shards.iter().filter(|shard| !shard.replicas.contains(&me));
+        others
+            .filter(|shard| 2 * shard.replicas.iter().filter(is_live).count() <= shard.replicas.len())
+            .count() as u64
+    }
+
     /// Reads the node's current gauges.
     #[must_use]
     pub fn gauges(&self) -> Gauges {
@@ -84,6 +97,7 @@ impl Cluster {
             gauges.leads += u64::from(services.runner.is_leader(group));
             gauges.leaderless += u64::from(!services.runner.has_live_leader(group));
         }
+        gauges.leaderless += self.other_shards_without_quorum();
         gauges
     }
 }

@@ -83,28 +83,31 @@ async fn deliver_here(host: &NodeHost, Message { group, request, timeout, traces
 
 async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, .. }: Message) -> Response {
     let is_cross_region = group != Group::Control && is_cross_region(host, to);
-    let (kind, payload, read): (_, _, fn(Bytes) -> Response) = match request {
+    let (kind, payload, read): (_, _, fn(Bytes) -> Response) = match &request {
         Request::Commands(batch) => {
-            if is_cross_region {
-                host.leaders.meters.count_cross_region_checks(&batch);
-            }
-            (calls::SHARD_COMMANDS, encode_traced(&batch, &traces), |bytes| read(bytes, Response::Replies))
+            (calls::SHARD_COMMANDS, encode_traced(batch, &traces), |bytes| read(bytes, Response::Replies))
         }
         Request::Preview(preview) => {
-            let (limits, acquire) = (*preview).clone();
+            let (limits, acquire) = (**preview).clone();
             let read = |bytes| read(bytes, |reply| Response::Replies(vec![reply]));
             (calls::PREVIEW, PreviewRequest { limits, acquire }.encode(), read)
         }
-        Request::Control(command) => (calls::COMMAND, CommandRequest((*command).clone()).encode(), |bytes| {
-            read(bytes, Response::Control)
-        }),
+        Request::Control(command) => {
+            (calls::COMMAND, CommandRequest((**command).clone()).encode(), |bytes| {
+                read(bytes, Response::Control)
+            })
+        }
     };
     let response = host.transport.call(to, kind, group_id(group), payload, timeout).await;
     if is_cross_region && !response.as_ref().is_err_and(|error| error.unsent()) {
         // `Far` counts cross-region messages.
         host.leaders.meters.count(Count::Far);
     }
-    response.map_or_else(failed, read)
+    let response = response.map_or_else(failed, read);
+    if let (true, Request::Commands(batch), Response::Replies(_)) = (is_cross_region, &request, &response) {
+        host.leaders.meters.count_cross_region_checks(batch);
+    }
+    response
 }
 
 fn read<T: Payload>(bytes: Bytes, response: impl FnOnce(T) -> Response) -> Response {

@@ -74,7 +74,7 @@ fn gauges(gauges: Gauges) -> [Row; 8] {
         ("leasehold_cluster_shards_led", "Shards that this node leads and serves", leads),
         (
             "leasehold_cluster_shards_leaderless",
-            "Shards with a replica on this node and no leader that it is in contact with",
+            "Shards whose leader this node's replica has lost, or that have no replica here and no reachable majority",
             leaderless,
         ),
         ("leasehold_cluster_control_led", "Whether this node leads the control group", leads_control.into()),
@@ -206,7 +206,7 @@ fn encode_replication(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) ->
         ("leasehold_replication_sent_bytes", "Their payload", counts.bytes),
         (
             "leasehold_replication_overshoot_tokens",
-            "Tokens that other regions admitted and that no longer fitted when they arrived",
+            "Tokens that other regions admitted and that no longer fitted when they arrived; each region counts the same excess",
             counts.overshoot,
         ),
     ] {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leasehold_limit::{Algorithm, Limit, TokenRequest, Window};
+use leasehold_limit::{Algorithm, Limit, Operation, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, NodeId, RulesVersion, ShardId, Stamp, TenantId};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
@@ -30,16 +30,20 @@ fn cross_region(nodes: usize) -> Vec<NodeSetup> {
     setups
 }
 
-/// Measures the latency of acquiring one token on this shard.
-async fn acquire_latency(node: &Cluster, shard: ShardId) -> Duration {
+fn one_token(shard: ShardId, operation: Operation) -> Batch {
     let key = Shards::new(4).unwrap().place(Key::from_u128(77 << 64), shard);
     let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 1_000, Nanos::from_secs(86_400)).unwrap();
+    let limit = limit.with_operation(operation);
     let limit = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
     let demand = Demand { key, limit: 0, ask: TokenRequest::exactly(1), shadow: false };
     let acquire = Acquire { demands: vec![demand], ..Acquire::default() };
-    let batch = Batch { limits: vec![limit], commands: vec![Command::Acquire(acquire)], ..Batch::default() };
+    Batch { limits: vec![limit], commands: vec![Command::Acquire(acquire)], ..Batch::default() }
+}
+
+/// Measures the latency of acquiring one token on this shard.
+async fn acquire_latency(node: &Cluster, shard: ShardId) -> Duration {
     let started = Instant::now();
-    let replies = node.propose(batch, started + TEST_TIMEOUT).await.unwrap();
+    let replies = node.propose(one_token(shard, Operation::Check), started + TEST_TIMEOUT).await.unwrap();
     let took = started.elapsed();
     assert!(matches!(replies.as_slice(), [Reply::Acquired(acquired)] if acquired.admitted), "{replies:?}");
     took
@@ -94,6 +98,34 @@ async fn a_check_in_the_home_region_makes_no_cross_region_call() {
     round_trips_are_reported(&nodes).await;
     every_region_votes_in_the_control_group(&nodes).await;
     stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_statistics_show_a_lost_regions_shards_and_count_only_checks_that_it_answered() {
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = cross_region(1);
+    setups.iter_mut().for_each(|setup| setup.config.replicas = 1);
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+    await_shard_leaders(&nodes).await;
+    let control = await_control_state(&nodes[0], "a map", |control| control.epoch().0 > 0).await;
+    let homes = (0..).map(ShardId).zip(&control.map().shards);
+    let lost: Vec<_> = homes.filter(|(_, shard)| shard.home.as_deref() == Some(REGIONS[2])).collect();
+    let (node, shard) = (&nodes[0], lost[0].0);
+    let soon = || Instant::now() + Duration::from_millis(500);
+
+    acquire_latency(node, shard).await;
+    let report = one_token(shard, Operation::Report);
+    let Command::Acquire(peek) = &report.commands[0] else { unreachable!() };
+    node.preview(&one_token(shard, Operation::Check).limits, peek, soon() + TEST_TIMEOUT).await.unwrap();
+    node.propose(report, soon() + TEST_TIMEOUT).await.unwrap();
+    until("no shard lacks a leader", async || node.gauges().leaderless == 0).await;
+    nodes[2].shutdown().await;
+    node.propose(one_token(shard, Operation::Check), soon()).await.unwrap_err();
+
+    until("the lost shards are counted", async || node.gauges().leaderless == lost.len() as u64).await;
+    assert_eq!(node.cross_region_checks(), 1);
+    stop_all(&nodes[..2]).await;
 }
 
 async fn round_trips_are_reported(nodes: &[Cluster]) {
