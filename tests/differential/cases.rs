@@ -191,6 +191,26 @@ fn a_request_that_is_retried_in_every_region_at_once_counts_once() {
 }
 
 #[test]
+fn a_bucket_shows_an_overshoot_only_if_several_regions_use_it() {
+    for limit in ["limit: 20/s", "limit: 1/s", "limit: 600/min, burst: 10", "limit: 20/s, shadow: true"] {
+        simulate(async {
+            let world = World::new(2, 1, &rules(&[limit]));
+            for _ in 0..400 {
+                world.send(0, &Call::check("a", 1)).await;
+                pause(11).await;
+            }
+            assert_eq!(world.cluster.meters.replication().overshoot, 0, "{limit}");
+        });
+    }
+    simulate(async {
+        let (world, call) = (World::new(2, 1, &rules(&["limit: 1000/day"])), Call::check("a", 600));
+        join_all((0..2).map(|sidecar| world.send(sidecar, &call))).await;
+        assert_eq!(world.remaining("a").await, [0]);
+        assert_eq!(world.cluster.meters.replication().overshoot, 2 * 200);
+    });
+}
+
+#[test]
 fn an_overshoot_between_regions_is_counted_and_kept_as_debt() {
     simulate(async {
         let (world, call) = (World::new(2, 1, &rules(&[MONTHLY])), Call::check("a", 600));

@@ -8,7 +8,7 @@
 
 use std::slice;
 
-use leasehold_limit::{Algorithm, Limit, Outstanding, State, TokenRequest};
+use leasehold_limit::{Algorithm, Limit, Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::dated_credit::Usage;
@@ -20,6 +20,8 @@ use crate::{CachedReply, LimitSpec, RefundItem, Shard};
 
 /// A charge that is older than this was delayed by a fault.
 const DELAYED: Nanos = Nanos::from_secs(2);
+/// The longest that a healthy region holds a charge back, to send it with others.
+const BATCHING_DELAY_MAX: Nanos = Nanos::from_millis(250);
 
 /// Peers' replies are kept while a tenant uses less than one in this many of its reply slots.
 const REPLIES_DIVISOR: u32 = 2;
@@ -284,5 +286,18 @@ pub(super) fn record_peer_charge(
     if limit.has_owner_region() && out.units() == 0 {
         mirror_empty_bucket(limit, state, charge, at.since(charged_at), at);
     }
-    charge.had_to_fit.min(units).saturating_sub(left.saturating_add(out.units()))
+    let excess = charge.had_to_fit.min(units).saturating_sub(left.saturating_add(out.units()));
+    // An empty bucket's copy lags by the delay of its charges, which is no overshoot.
+    if excess == 0 || limit.refill_in(Nanos::ZERO).is_none() {
+        return excess;
+    }
+    let caught_up = at.after(at.since(charged_at)).after(BATCHING_DELAY_MAX);
+    let usage = limit.perform(
+        Operation::Inspect,
+        &mut state.clone(),
+        caught_up,
+        TokenRequest::PEEK,
+        Outstanding::NONE,
+    );
+    excess.min(limit.held(usage.remaining).saturating_sub(limit.cap()))
 }
