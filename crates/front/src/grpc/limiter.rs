@@ -23,6 +23,7 @@ use super::metadata::{budget, wants_denials_as_errors};
 use super::{check_status, unary};
 use crate::access::caller::{may_reset, may_use_domain};
 use crate::http::RESET_DISABLED_MESSAGE;
+use crate::request::timeout::reset_within;
 use crate::{CheckError, Decider, ResetTarget, bounds, is_unknown_domain};
 
 /// Serves a [`Decider`] over gRPC.
@@ -79,7 +80,7 @@ impl<D: Decider> Limiter for LimiterService<D> {
         if !self.allows_reset {
             return Err(Status::permission_denied(RESET_DISABLED_MESSAGE));
         }
-        let (_, extensions, message) = request.into_parts();
+        let (metadata, extensions, message) = request.into_parts();
         let attributes = attributes(&message.attributes);
         bounds::domain(&message.domain).map_err(|error| check_status(&error))?;
         may_use_domain(&extensions, &message.domain).map_err(|error| check_status(&error))?;
@@ -87,8 +88,8 @@ impl<D: Decider> Limiter for LimiterService<D> {
         bounds::attributes("attributes", &attributes).map_err(|error| check_status(&error))?;
         let rule = (!message.rule.is_empty()).then_some(message.rule.as_str());
         let target = ResetTarget { domain: &message.domain, attributes: &attributes, rule };
-        let reset = self.decider.reset(target).await.map_err(|error| check_status(&error))?;
-        Ok(Response::new(v1::ResetResponse { reset }))
+        let reset = reset_within(&*self.decider, target, budget(metadata.as_ref())).await;
+        Ok(Response::new(v1::ResetResponse { reset: reset.map_err(|error| check_status(&error))? }))
     }
 
     async fn report(

@@ -27,6 +27,7 @@ use super::problem::Problem;
 use super::request::{self, Body, Check, Mode, Reset};
 use super::{body, quotas, ratelimit, refuse_cross_site, usage};
 use crate::access::caller::may_use_domain;
+use crate::request::timeout::reset_within;
 use crate::{CheckError, Decider, Readiness, ResetTarget, bounds, is_unknown_domain};
 
 /// The state shared by all handlers.
@@ -243,7 +244,7 @@ async fn reset_counters<D: Decider>(
     may_use_domain(&parts.extensions, &reset.domain)?;
     let attributes = reset.attributes();
     let target = ResetTarget { domain: &reset.domain, attributes: &attributes, rule: reset.rule.as_deref() };
-    let count = api.decider.reset(target).await?;
+    let count = reset_within(&*api.decider, target, body::budget(&parts.headers)?).await?;
     Ok(json(&serde_json::json!({ "reset": count })))
 }
 

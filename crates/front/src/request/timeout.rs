@@ -3,11 +3,14 @@
 //! At that timeout the listener answers with an error, on which a proxy fails open. A check has to end before it.
 
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::ServerLimits;
+use leasehold_decide::decision_budget;
+use leasehold_limit::check::RETRY_UNDECIDED;
+
+use crate::{CheckError, Decider, ResetTarget, ServerLimits};
 
 tokio::task_local! {
     /// Set by the listener around each request. A request extension would cost every gRPC call allocations.
@@ -34,6 +37,19 @@ pub(crate) fn for_proxy<'a>(timeout: Option<Duration>) -> leasehold_decide::Chec
     LISTENER_LIMITS
         .try_with(|listener| options.holding_at_most(listener.in_flight_max / 2))
         .unwrap_or(options)
+}
+
+/// Resets counters, and answers before the caller's `timeout`.
+pub(crate) async fn reset_within(
+    decider: &impl Decider,
+    target: ResetTarget<'_>,
+    timeout: Option<Duration>,
+) -> Result<u32, CheckError> {
+    let Some(timeout) = timeout else { return decider.reset(target).await };
+    within(pin!(decider.reset(target)), decision_budget(timeout)).await.unwrap_or_else(|| {
+        let reason = "the counters' owners did not answer in time; the reset may still apply".to_owned();
+        Err(CheckError::Overloaded { reason, retry_after: RETRY_UNDECIDED })
+    })
 }
 
 /// Awaits the future for at most `limit`. A future that is ready at once costs no timer.

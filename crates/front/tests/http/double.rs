@@ -132,7 +132,7 @@ impl Decider for Double {
     async fn reset(&self, target: ResetTarget<'_>) -> Result<u32, CheckError> {
         let rule = target.rule.map(str::to_owned);
         self.resets.lock().unwrap().push((target.domain.to_owned(), target.attributes.len(), rule));
-        std::future::ready(Ok(2)).await
+        if target.rule == Some("unreachable") { std::future::pending().await } else { Ok(2) }
     }
 
     fn request_id(&self, domain: &str, text: &str) -> RequestId {

@@ -323,6 +323,16 @@ async fn a_reset_returns_the_number_of_counters() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_reset_is_answered_before_the_callers_timeout() {
+    let mut request =
+        json_request("/v1/reset", r#"{"domain":"api","attributes":{"a":"1"},"rule":"unreachable"}"#);
+    request.headers_mut().insert("x-request-timeout-ms", 300.into());
+    let reply =
+        tokio::time::timeout(std::time::Duration::from_millis(299), send(&admitting().1, request)).await;
+    assert_eq!(reply.expect("an answer in time").status.as_u16(), 503);
+}
+
 #[tokio::test]
 async fn a_reset_can_be_switched_off() {
     let double = Arc::new(Double::new(|_| Ok(answer(Verdict::Allowed, &[]))));
