@@ -163,10 +163,10 @@ pub enum CheckError {
     /// The request id belongs to a different request. Send a new id.
     #[error("request_id: it was used for a different request, or for an earlier reservation; send a new one")]
     RequestIdReused,
-    /// The server is overloaded. Retry after the given time.
-    #[error("overloaded: {reason}")]
+    /// The server is overloaded or not ready, or cannot reach an owner that the call needs. Retry after the given time.
+    #[error("{reason}")]
     Overloaded {
-        /// What is full.
+        /// What is full or missing.
         reason: String,
         /// When to retry.
         retry_after: Nanos,

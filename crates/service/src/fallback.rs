@@ -49,8 +49,9 @@ impl FallbackWatch {
                 let requests = count.saturating_sub(fallback.count_at_start);
                 let took = fallback.last.since(fallback.since);
                 self.current = None;
+                let quiet = FALLBACK_OVER_AFTER.secs_ceil();
                 let text =
-                    format!("counters are available again: {requests} requests were decided without them");
+                    format!("failure modes decided {requests} requests, and none in the last {quiet} s");
                 Some(NewEvent::new(EventKind::FallbackEnded, text).took(took))
             }
             Some(_) | None => None,
