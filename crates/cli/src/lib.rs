@@ -30,7 +30,9 @@ pub fn run() -> ExitCode {
         Ok(cli) => cli,
         Err(usage) => return output::usage(&usage),
     };
-    match commands::run(cli) {
+    let result = commands::run(cli);
+    leasehold_service::logging::flush();
+    match result {
         Ok(outcome) => {
             output::finish().map_or_else(|unwritten| output::failure(&unwritten), |()| outcome.into())
         }

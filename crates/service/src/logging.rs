@@ -2,12 +2,19 @@
 //!
 //! Invariant: no key and no attribute value is logged above DEBUG; each call site ensures that, and nothing here filters.
 
+mod output;
+
+use std::io::Stderr;
+use std::sync::LazyLock;
+use std::time::Duration;
+
 use leasehold_observe::trace::TARGET;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{EnvFilter, Layer};
 
+use self::output::Output;
 use crate::config::{LogConfig, LogFormat, TracesConfig};
 use crate::traces::{Origin, Traces, TracesError, environment};
 
@@ -20,6 +27,11 @@ const QUIET: &str = "openraft=off,chitchat=error,h2=error,tower=error,leasehold_
 
 /// The metadata store logs the bytes that it writes, including the cluster's secret, so its level is fixed at INFO.
 const STORE: &str = "sled";
+
+/// How long a process that ends waits for the reader of its log.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+static STDERR: LazyLock<Output<Stderr>> = LazyLock::new(|| Output::new(std::io::stderr()));
 
 /// Logging could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -91,12 +103,17 @@ pub fn init_traced(
     Ok(Some(started))
 }
 
+/// Waits briefly for the lines that a slow reader has not taken yet. Call it before the process ends.
+pub fn flush() {
+    STDERR.drain(FLUSH_TIMEOUT);
+}
+
 /// Lines on standard error.
 fn lines<S>(config: &LogConfig) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: tracing::Subscriber + for<'a> tracing_subscriber::registry::LookupSpan<'a>,
 {
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let lines = tracing_subscriber::fmt::layer().with_writer(|| &*STDERR);
     match config.format {
         LogFormat::Text => lines.with_ansi(false).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),

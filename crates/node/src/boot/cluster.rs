@@ -195,6 +195,7 @@ pub(crate) fn node_info(
 pub(crate) fn exit_on_fatal_error() -> FatalHandler {
     FatalHandler(Arc::new(|why| {
         eprintln!("leasehold: this node can't go on: {why}");
+        leasehold_service::logging::flush();
         std::process::exit(EXIT_FATAL);
     }))
 }
