@@ -20,8 +20,10 @@ const RECENT: usize = 4;
 /// while the other expires.
 const REPLACED_MAX: usize = RECENT + 2;
 
-/// Each with the time until which it is kept, newest first.
-type Replaced<M> = VecDeque<(Instant, Arc<Active<M>>)>;
+/// A set, and the time until which it is kept.
+type Kept<M> = (Instant, Arc<Active<M>>);
+/// Newest first.
+type Replaced<M> = VecDeque<Kept<M>>;
 
 /// What a [`Host`](crate::Host) keeps its rules in.
 #[derive(Debug)]
@@ -70,11 +72,8 @@ impl<M: Send + Sync + 'static> RuleHistory<M> {
     pub fn activate(&self, next: Arc<Active<M>>) -> Option<Arc<Active<M>>> {
         let mut replaced = self.replaced.lock();
         let old = self.active.swap(Some(next))?;
-        drop_expired(&mut replaced);
         replaced.push_front((Instant::now() + self.retry_window.get().max(KEPT_MIN), Arc::clone(&old)));
-        if replaced.len() > REPLACED_MAX {
-            remove_least_useful(&mut replaced);
-        }
+        trim(&mut replaced);
         // Without a runtime, the memory is freed by a later call.
         if let Ok(runtime) = Handle::try_current() {
             let task = runtime.spawn(free_when_expired(Arc::downgrade(&self.replaced)));
@@ -89,13 +88,27 @@ impl<M: Send + Sync + 'static> RuleHistory<M> {
     #[must_use]
     pub fn replaced(&self) -> Vec<Arc<Active<M>>> {
         let mut replaced = self.replaced.lock();
-        drop_expired(&mut replaced);
+        trim(&mut replaced);
         replaced.iter().map(|(_, rules)| Arc::clone(rules)).collect()
     }
 }
 
+/// Removes the sets that have expired, and one beyond [`REPLACED_MAX`].
+fn trim<M: Send + Sync + 'static>(replaced: &mut Replaced<M>) {
+    let now = Instant::now();
+    let (kept, mut removed): (Replaced<M>, _) = replaced.drain(..).partition(|&(until, _)| now < until);
+    *replaced = kept;
+    if replaced.len() > REPLACED_MAX {
+        removed.extend(remove_least_useful(replaced));
+    }
+    // Freeing a large set takes longer than a proxy waits for a check.
+    if let Some(runtime) = Handle::try_current().ok().filter(|_| !removed.is_empty()) {
+        runtime.spawn_blocking(move || drop(removed));
+    }
+}
+
 /// Removes a set whose files are all in the sets beside it, or else the oldest.
-fn remove_least_useful<M>(replaced: &mut Replaced<M>) {
+fn remove_least_useful<M>(replaced: &mut Replaced<M>) -> Option<Kept<M>> {
     let has_files_in = |index: usize, others: &[usize]| {
         replaced[index].1.book.domains.values().all(|domain| {
             let mut same_domain =
@@ -108,30 +121,30 @@ fn remove_least_useful<M>(replaced: &mut Replaced<M>) {
         |&index: &usize| has_files_in(index, &[index - 1]) && has_files_in(index, &[index + 1]);
     if let Some(index) = (RECENT..oldest).chain((1..RECENT).rev()).find(is_inside_run) {
         // Each stored override makes a new set. The two ends of such a run have a key's counters before and after its override.
-        merge_into_older(replaced, index);
+        merge_into_older(replaced, index)
     } else if let Some(index) = (1..=oldest).rfind(|&index| has_files_in(index, &[index - 1])) {
         // An override seldom changes a request's counters, so it matters less than a file.
-        replaced.remove(index);
+        replaced.remove(index)
     } else if let Some(index) = (1..oldest).rfind(|&index| has_files_in(index, &[index - 1, index + 1])) {
         // Applying a folder makes a set for each domain.
-        merge_into_older(replaced, index);
+        merge_into_older(replaced, index)
     } else {
-        replaced.pop_back();
+        replaced.pop_back()
     }
 }
 
 /// Removes a set, whose older neighbour must then last as long as it would have.
-fn merge_into_older<M>(replaced: &mut Replaced<M>, index: usize) {
+fn merge_into_older<M>(replaced: &mut Replaced<M>, index: usize) -> Option<Kept<M>> {
     replaced[index + 1].0 = replaced[index].0;
-    replaced.remove(index);
+    replaced.remove(index)
 }
 
 /// Ends when no set is left.
-async fn free_when_expired<M>(replaced: Weak<Mutex<Replaced<M>>>) {
+async fn free_when_expired<M: Send + Sync + 'static>(replaced: Weak<Mutex<Replaced<M>>>) {
     let next_expiry = || {
         let replaced = replaced.upgrade()?;
         let mut replaced = replaced.lock();
-        drop_expired(&mut replaced);
+        trim(&mut replaced);
         replaced.iter().map(|&(until, _)| until).min()
     };
     while let Some(at) = next_expiry() {
@@ -139,13 +152,10 @@ async fn free_when_expired<M>(replaced: Weak<Mutex<Replaced<M>>>) {
     }
 }
 
-fn drop_expired<M>(replaced: &mut Replaced<M>) {
-    let now = Instant::now();
-    replaced.retain(|&(until, _)| now < until);
-}
-
 #[cfg(test)]
 mod tests {
+    use std::thread::{self, ThreadId};
+
     use leasehold_limit::KeySecret;
     use leasehold_limit::rules::{RuleBook, parse};
     use leasehold_model::RulesVersion;
@@ -206,6 +216,23 @@ mod tests {
         assert_eq!(Arc::strong_count(&first), 2);
         sleep(Duration::from_secs(2)).await;
         assert_eq!(Arc::strong_count(&first), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_set_is_freed_on_a_thread_of_the_runtime() {
+        struct Meters(Arc<Mutex<Vec<ThreadId>>>);
+        impl Drop for Meters {
+            fn drop(&mut self) {
+                self.0.lock().push(thread::current().id());
+            }
+        }
+        let (history, freed_on) = (RuleHistory::default(), Arc::default());
+        for _ in 0..10 {
+            let meters = Meters(Arc::clone(&freed_on));
+            history.activate(Arc::new(Active { book: Arc::default(), meters, region: None }));
+        }
+        sleep(Duration::from_secs(61)).await;
+        assert_eq!(freed_on.lock().iter().filter(|&&id| id != thread::current().id()).count(), 9);
     }
 
     #[tokio::test(start_paused = true)]

@@ -156,7 +156,7 @@ impl SharedState {
     }
 
     /// Activates every rule set from a node and writes it to `cache`.
-    async fn apply_node_rules(&self, cache: Option<PathBuf>, stop: CancellationToken) {
+    async fn apply_node_rules(self: &Arc<Self>, cache: Option<PathBuf>, stop: CancellationToken) {
         let mut rules = self.stream.rules();
         if let Some(startup) = &self.engine.host().startup {
             self.await_first_rules().await;
@@ -175,7 +175,7 @@ impl SharedState {
             if timeout(Duration::ZERO, node_rules.as_mut()).await.is_err() {
                 let source = if startup.cached.is_some() { "rules.cache" } else { "rules.files" };
                 tracing::warn!(source, "starting without rules from a node");
-                self.activate(&startup.book, startup.region.clone());
+                self.activate(&startup.book, startup.region.clone()).await;
                 if stop.run_until_cancelled(node_rules).await.is_none() {
                     return;
                 }
@@ -184,7 +184,7 @@ impl SharedState {
         loop {
             let node_rules = rules.borrow_and_update().clone();
             if let Some(node_rules) = node_rules {
-                self.activate(&node_rules.book, node_rules.region.clone());
+                self.activate(&node_rules.book, node_rules.region.clone()).await;
                 self.rules_identity.store(node_rules.identity().cloned());
                 if let Some(path) = cache.clone()
                     && let Ok(Err(error)) =
@@ -205,7 +205,7 @@ impl SharedState {
     }
 
     /// Like [`Self::apply_node_rules`], with the sidecar's own rules in place of the cluster's.
-    async fn apply_own_rules(&self, mut own: OwnRules, stop: CancellationToken) {
+    async fn apply_own_rules(self: &Arc<Self>, mut own: OwnRules, stop: CancellationToken) {
         let mut rules = self.stream.rules();
         self.await_first_rules().await;
         loop {
@@ -216,14 +216,14 @@ impl SharedState {
                 (Some(book), None) => {
                     tracing::warn!("no node is reachable yet, so nothing is counted");
                     self.engine.host().own_rules_without_cluster_keys.store(Some(Arc::clone(&book)));
-                    self.activate(&book, None);
+                    self.activate(&book, None).await;
                 }
                 (Some(book), Some(node_rules)) => {
                     let (own, region) = (own.clone(), node_rules.region.clone());
                     match leasehold_task::spawn_blocking(move || own.with_cluster_keys(&book, &node_rules))
                         .await
                     {
-                        Ok(Some(book)) => self.activate(&Arc::new(book), region),
+                        Ok(Some(book)) => self.activate(&Arc::new(book), region).await,
                         Ok(None) | Err(_) => {
                             tracing::error!("cannot derive counter keys: please report this")
                         }
@@ -245,9 +245,15 @@ impl SharedState {
         }
     }
 
-    fn activate(&self, book: &Arc<RuleBook>, region: Option<Region>) {
+    /// Registering the metrics of many rules takes longer than a proxy waits for a check.
+    async fn activate(self: &Arc<Self>, book: &Arc<RuleBook>, region: Option<Region>) {
+        let (state, book) = (Arc::clone(self), Arc::clone(book));
+        // A panic has been logged.
+        drop(leasehold_task::spawn_blocking(move || state.activate_blocking(book, region)).await);
+    }
+
+    fn activate_blocking(&self, book: Arc<RuleBook>, region: Option<Region>) {
         let host = self.engine.host();
-        let book = Arc::clone(book);
         let meters = self.metrics.meters(&book);
         let (version, domains) = (book.version, book.domains.len());
         let next = Arc::new(ActiveRules { book, meters, region });

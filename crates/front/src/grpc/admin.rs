@@ -23,6 +23,7 @@ use tonic::{Response, Status};
 use super::check_status;
 use crate::access::caller::may_see_values;
 use crate::leases::{LEASES_DEFAULT, LEASES_MAX};
+use crate::request::blocking::run_blocking;
 use crate::top_keys::{TOP_KEYS_DEFAULT, TOP_KEYS_MAX, TopKeysQuery};
 use crate::{Admin, AdminError, Readiness, bounds};
 
@@ -109,7 +110,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
     ) -> Result<Response<v1::ValidateRulesResponse>, Status> {
         let text = request.into_inner().text;
         check_rules_size(&text)?;
-        Ok(Response::new(match self.admin.rules_validate(&text) {
+        Ok(Response::new(match run_blocking(&self.admin, move |admin| admin.rules_validate(&text)).await {
             Ok(domain) => v1::ValidateRulesResponse { domain, errors: Vec::new() },
             Err(errors) => v1::ValidateRulesResponse { domain: String::new(), errors: rule_errors(&errors) },
         }))

@@ -33,6 +33,7 @@ use super::problem::{Problem, RuleErrors};
 use super::routes::{admin_peek, get_only, json, live, not_found, post_only, readiness, with_correlation_id};
 use super::{body, page};
 use crate::access::caller::Caller;
+use crate::request::blocking::run_blocking;
 use crate::{Admin, Decider, Readiness, bounds};
 
 const OPENMETRICS: HeaderValue =
@@ -83,8 +84,8 @@ fn ready<D: Decider>(State(admin): State<Arc<D>>) -> Ready<Response> {
     future::ready(readiness(&*admin))
 }
 
-fn metrics<D: Admin>(State(admin): State<Arc<D>>) -> Ready<Response> {
-    future::ready(([(CONTENT_TYPE, OPENMETRICS)], admin.metrics()).into_response())
+async fn metrics<D: Admin>(State(admin): State<Arc<D>>) -> Response {
+    ([(CONTENT_TYPE, OPENMETRICS)], run_blocking(&admin, D::metrics).await).into_response()
 }
 
 async fn status<D: Admin>(State(admin): State<Arc<D>>) -> Response {
@@ -156,7 +157,7 @@ async fn put_rules<D: Admin>(
         let expected = expected_version(&parts.headers)?;
         let body = body::read(&parts.headers, body, bounds::RULES_BYTES_MAX).await?;
         let text = text(&body)?;
-        let declared = admin.rules_validate(text).map_err(Problem::rules)?;
+        let declared = declared_domain(&admin, text).await?;
         if declared != domain {
             let fix = format!("the file is for domain {declared:?}; send it to /v1/rules/{declared}");
             return Err(Problem::field("domain", &fix));
@@ -189,8 +190,13 @@ async fn remove_rules<D: Admin>(
 async fn validate<D: Admin>(State(admin): State<Arc<D>>, request: Request) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     let body = body::read(&parts.headers, body, bounds::RULES_BYTES_MAX).await?;
-    let domain = admin.rules_validate(text(&body)?).map_err(Problem::rules)?;
+    let domain = declared_domain(&admin, text(&body)?).await?;
     Ok(json(&json!({ "domain": domain, "valid": true })))
+}
+
+async fn declared_domain<D: Admin>(admin: &Arc<D>, text: &str) -> Result<String, Problem> {
+    let text = text.to_owned();
+    run_blocking(admin, move |admin| admin.rules_validate(&text)).await.map_err(Problem::rules)
 }
 
 /// The caller's name for the audit log: its identity, if authenticated, and its address.

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use self::metrics::Metrics;
 use crate::http::HttpConfig;
+use crate::request::blocking::run_blocking;
 use crate::{CheckError, Decider, Handler, RequestBody, ResponseBody, RulesStatus, client_router};
 
 const RLS_PATH: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
@@ -87,11 +88,15 @@ impl Emulation {
     pub fn prometheus(&self, path: String) -> impl Handler + use<> {
         let shared = Arc::clone(&self.shared);
         Router::<()>::new().fallback(move |uri: Uri| {
-            let Backend { rules, own_metrics, .. } = &shared.backend;
-            let render = || shared.metrics.render(&rules()) + &metrics::to_prometheus_text(&own_metrics());
-            let page = (uri.path() == path).then(render);
-            let page = page.map(|page| ([(CONTENT_TYPE, "text/plain; version=0.0.4")], page));
-            std::future::ready(page.ok_or(StatusCode::NOT_FOUND))
+            let shared = (uri.path() == path).then(|| Arc::clone(&shared));
+            async move {
+                let page = run_blocking(&shared.ok_or(StatusCode::NOT_FOUND)?, |shared| {
+                    let Backend { rules, own_metrics, .. } = &shared.backend;
+                    shared.metrics.render(&rules()) + &metrics::to_prometheus_text(&own_metrics())
+                })
+                .await;
+                Ok::<_, StatusCode>(([(CONTENT_TYPE, "text/plain; version=0.0.4")], page))
+            }
         })
     }
 }

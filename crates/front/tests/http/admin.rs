@@ -6,6 +6,7 @@ mod panels;
 mod usage;
 
 use std::sync::{Arc, Mutex};
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use axum::Router;
@@ -37,6 +38,8 @@ struct FakeAdmin {
     cluster: Result<ClusterStatus, AdminError>,
     operations: Mutex<Vec<String>>,
     event_log: events::EventLog,
+    /// The test's runtime, which work that grows with the rules must not block.
+    runtime_thread: ThreadId,
 }
 
 fn rule_error() -> RuleError {
@@ -94,6 +97,7 @@ impl Admin for FakeAdmin {
     }
 
     fn rules_validate(&self, text: &str) -> Result<String, Vec<RuleError>> {
+        assert_ne!(thread::current().id(), self.runtime_thread);
         text.strip_prefix("domain: ").map(|rest| rest.trim().to_owned()).ok_or_else(|| vec![rule_error()])
     }
 
@@ -161,6 +165,7 @@ impl Admin for FakeAdmin {
     }
 
     fn metrics(&self) -> String {
+        assert_ne!(thread::current().id(), self.runtime_thread);
         "# EOF\n".into()
     }
 
@@ -203,7 +208,14 @@ fn fake_admin(
     cluster: Result<ClusterStatus, AdminError>,
 ) -> (Arc<FakeAdmin>, Router) {
     let (calls, operations, event_log) = (Mutex::default(), Mutex::default(), events::EventLog::default());
-    let admin = Arc::new(FakeAdmin { put, calls, cluster, operations, event_log });
+    let admin = Arc::new(FakeAdmin {
+        put,
+        calls,
+        cluster,
+        operations,
+        event_log,
+        runtime_thread: thread::current().id(),
+    });
     (Arc::clone(&admin), admin_routes(admin))
 }
 
