@@ -533,7 +533,8 @@ impl Connection<'_> {
         let (shared, is_ready) = (Arc::clone(self.shared), self.is_ready());
         let (region, share_map, identity) =
             (self.welcome.region.clone(), self.share_map.clone(), self.identity.clone());
-        tokio::task::spawn_blocking(move || match KnownRules::read(&set, &region) {
+        let previous = shared.rules.borrow().clone();
+        tokio::task::spawn_blocking(move || match KnownRules::read(&set, &region, previous.as_deref()) {
             // The stream moved to another region during parsing, so these rules are stale.
             Ok(_) if shared.status.peer().is_some_and(|peer| peer.region != region) => {}
             Ok(known) => {

@@ -5,6 +5,7 @@
 
 mod cache;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leasehold_decide::Region;
@@ -90,14 +91,20 @@ impl KnownRules {
             && !self.is_in_nodes_region(key)
     }
 
-    /// Parses a complete set from a node in `region`.
+    /// Parses a complete set from a node in `region`. It shares its unchanged domains with `known`.
     ///
     /// # Errors
     /// Returns every parse error. The usual cause is rules written for a later version.
-    pub(super) fn read(set: &RuleSet, region: &str) -> Result<Self, Vec<RuleError>> {
-        let domains = collect_domains(
-            set.domains.iter().map(|one| parse_one(UPLOADED_FILE_NAME, &one.text, &one.secret)),
-        )?;
+    pub(super) fn read(set: &RuleSet, region: &str, known: Option<&Self>) -> Result<Self, Vec<RuleError>> {
+        let known = known.into_iter().flat_map(|known| known.book.domains.values());
+        let known: BTreeMap<_, _> = known.map(|domain| (domain.secret.to_bytes(), domain)).collect();
+        let domains = collect_domains(set.domains.iter().map(|one| {
+            let unchanged = known.get(&one.secret.to_bytes()).filter(|known| *known.source == *one.text);
+            unchanged.map_or_else(
+                || parse_one(UPLOADED_FILE_NAME, &one.text, &one.secret),
+                |&same| Ok(same.clone()),
+            )
+        }))?;
         let book = RuleBook { since: set.since, ..RuleBook::new(set.version, domains)? };
         let source_set_and_region = Some(Arc::new((set.clone(), region.to_owned())));
         let region = Region::new(region, set.shards, set.home_shards.iter().copied());

@@ -36,6 +36,8 @@ impl RuleBook {
     pub fn follow(&mut self, previous: &Self) {
         for (name, domain) in &mut self.domains {
             let Some(old) = previous.domains.get(name).filter(|old| old.secret == domain.secret) else {
+                // It may be a copy from an earlier set.
+                domain.options.change_times = None;
                 continue;
             };
             domain.options.change_times = match &old.options.change_times {

@@ -91,7 +91,7 @@ impl ClusterRules {
         })
     }
 
-    /// Activates the control group's rules if they are newer. Blocks while it parses them all.
+    /// Activates the control group's rules if they are newer. Blocks while it parses the domains that have changed.
     pub(crate) fn activate_from(&self, control: &Control) {
         let version = control.rules_version();
         let Some(cluster) = control.cluster() else { return };
@@ -101,9 +101,7 @@ impl ClusterRules {
         *self.in_force.secret.lock() = KeySecret::new(cluster.secret);
         let region = Region::new(&self.region, cluster.shards, control.map().at_home(&self.region));
         let region = Region::with_shares(region, control.share_map());
-        let texts = control.rules().iter().map(|(domain, rules)| (domain.to_string(), &*rules.text));
-        let built = self.in_force.build(version, control.rules_since(), texts);
-        match built.map(|(book, _)| self.in_force.with_meters(book, region)) {
+        match self.build(control).map(|book| self.in_force.with_meters(book, region)) {
             Ok(first) if self.in_force.active().is_none() => {
                 self.in_force.activate_initial(first);
                 tracing::info!(%version, "the cluster's rules are in force");
@@ -121,6 +119,22 @@ impl ClusterRules {
             cache.write(&active.book);
         }
         self.processed_version.send_replace(Some(version));
+    }
+
+    /// The control group's rules, which share their unchanged domains with the active set.
+    fn build(&self, control: &Control) -> Result<RuleBook, Vec<RuleError>> {
+        let mut unchanged =
+            self.in_force.active().map(|active| active.book.domains.clone()).unwrap_or_default();
+        let secret = self.in_force.secret();
+        unchanged.retain(|name, domain| {
+            control.rules().get(name).is_some_and(|rules| rules.text == domain.source)
+                && domain.secret == secret.domain(name)
+        });
+        let changed = control.rules().iter().filter(|(name, _)| !unchanged.contains_key(*name));
+        let texts = changed.map(|(name, rules)| (name.to_string(), &*rules.text));
+        let (mut book, _) = self.in_force.build(control.rules_version(), control.rules_since(), texts)?;
+        book.domains.append(&mut unchanged);
+        Ok(book)
     }
 }
 

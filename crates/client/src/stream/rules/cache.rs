@@ -53,8 +53,8 @@ impl KnownRules {
             identity = Some(Arc::new(uri.parse::<Name>().map_err(io::Error::other)?));
         }
         let set = v1::RuleSet::decode(payload)?.try_into().map_err(io::Error::other)?;
-        let rules =
-            Self::read(&set, &region).map_err(|_| io::Error::other("its rules need a later version"))?;
+        let rules = Self::read(&set, &region, None)
+            .map_err(|_| io::Error::other("its rules need a later version"))?;
         Ok(rules.sent_to(identity))
     }
 }

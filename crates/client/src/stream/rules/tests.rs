@@ -32,7 +32,7 @@ fn active_version(rules: &watch::Sender<Option<Arc<KnownRules>>>) -> u64 {
 }
 
 fn try_activate(rules: &watch::Sender<Option<Arc<KnownRules>>>, set: &RuleSet) -> bool {
-    activate_if_newer(rules, KnownRules::read(set, "eu").unwrap())
+    activate_if_newer(rules, KnownRules::read(set, "eu", None).unwrap())
 }
 
 #[test]
@@ -42,10 +42,23 @@ fn a_set_in_parts_is_whole_when_its_last_part_is_there() {
     assert_eq!(assembler.add(first), Ok(None));
     let whole = assembler.add(rule_set(4, &[TWO])).unwrap().unwrap();
     assert_eq!(whole.domains, [rules(ONE), rules(TWO)]);
-    let known = KnownRules::read(&whole, "eu").unwrap();
+    let known = KnownRules::read(&whole, "eu", None).unwrap();
     assert_eq!(known.book.domains.len(), 2);
     assert_eq!((known.book.version, known.book.since), (RulesVersion(4), Stamp(4)));
     assert_eq!(known.region, Region::new("eu", 16, [ShardId(3)]));
+}
+
+#[test]
+fn a_domain_is_parsed_again_only_if_its_text_or_secret_has_changed() {
+    let known = KnownRules::read(&rule_set(4, &[ONE]), "eu", None).unwrap();
+    let first_rule = |known: &KnownRules| Arc::clone(&known.book.domains["one"].rules[0]);
+    let is_shared = |set| {
+        Arc::ptr_eq(&first_rule(&known), &first_rule(&KnownRules::read(&set, "eu", Some(&known)).unwrap()))
+    };
+    let mut with_other_secret = rule_set(5, &[ONE]);
+    with_other_secret.domains[0].secret = DomainSecret::new([9; 16]);
+    let sets = [rule_set(5, &[ONE, TWO]), rule_set(5, &[&format!("{ONE} ")]), with_other_secret];
+    assert_eq!(sets.map(is_shared), [true, false, false]);
 }
 
 #[test]
@@ -81,7 +94,7 @@ fn older_rules_never_replace_newer_ones_of_the_same_cluster() {
 fn rules_of_a_node_in_another_region_replace_those_that_are_known() {
     let rules = watch::Sender::new(None);
     assert!(try_activate(&rules, &rule_set(4, &[ONE])));
-    assert!(activate_if_newer(&rules, KnownRules::read(&rule_set(4, &[ONE]), "us").unwrap()));
+    assert!(activate_if_newer(&rules, KnownRules::read(&rule_set(4, &[ONE]), "us", None).unwrap()));
 }
 
 #[test]
@@ -94,7 +107,7 @@ fn a_cache_keeps_the_identity_where_earlier_versions_skip_it() {
     let mapped = Name { name: "spiffe://mesh/ns/shop".to_owned(), ..name.clone() };
     let domains = |identity: Option<Arc<Name>>| identity.map(|name| name.domains.clone());
     for identity in [None, Some(Arc::new(name)), Some(Arc::new(mapped))] {
-        let bytes = KnownRules::read(&set, "eu").unwrap().sent_to(identity.clone()).to_bytes().unwrap();
+        let bytes = KnownRules::read(&set, "eu", None).unwrap().sent_to(identity.clone()).to_bytes().unwrap();
         assert_eq!(domains(KnownRules::from_bytes(&bytes).unwrap().identity), domains(identity));
 
         let mut payload = &bytes["leasehold rule cache 1\n".len() + 8..];
@@ -108,8 +121,9 @@ fn a_set_that_fails_to_parse_is_rejected() {
     let errors = KnownRules::read(
         &rule_set(4, &[ONE, "{domain: three, limits: [{name: a, unknown_field: 5}]}"]),
         "eu",
+        None,
     );
     assert!(!errors.unwrap_err().is_empty());
-    let twice = KnownRules::read(&rule_set(4, &[ONE, ONE]), "eu");
+    let twice = KnownRules::read(&rule_set(4, &[ONE, ONE]), "eu", None);
     assert!(!twice.unwrap_err().is_empty());
 }

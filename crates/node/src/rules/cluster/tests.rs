@@ -51,6 +51,18 @@ fn no_rules_are_active_before_the_control_state_is_known_and_an_empty_set_counts
 }
 
 #[test]
+fn a_change_of_one_domain_parses_no_other() {
+    let (rules, mut control) = (rules(), control());
+    let mut rule_of_d_after = |domain, per_minute| {
+        set_domain_rules(&mut control, domain, Some(&text(domain, per_minute)));
+        rules.activate_from(&control);
+        Arc::clone(&rules.in_force().active().unwrap().book.domains["d"].rules[0])
+    };
+    assert!(Arc::ptr_eq(&rule_of_d_after("d", 1), &rule_of_d_after("e", 2)));
+    assert_eq!(rule_of_d_after("d", 3).limit.n(), 3);
+}
+
+#[test]
 fn whole_versions_are_followed_in_their_order_under_the_clusters_secret() {
     let (rules, mut control) = (rules(), control());
     set_domain_rules(&mut control, "d", Some(&text("d", 1)));
