@@ -41,6 +41,24 @@ impl Shard {
             && self.limit_of(loaded(), std::slice::from_ref(spec)).has_same_parameters(&spec.limit)
     }
 
+    /// Lowers the `usage` of a partly expired `run` to what this copy still has of it. The rest would credit other usage.
+    pub(super) fn drop_expired_part(
+        &self,
+        key: Key,
+        spec: &LimitSpec,
+        usage: &mut [Usage],
+        run: Stamp,
+        at: Stamp,
+    ) {
+        if self.has_dates(key, spec, at)
+            && let Some(usage) = usage.iter_mut().find(|usage| usage.at == run)
+        {
+            let mut left = self.dated_usage(key, spec, at);
+            left.retain(|left| left.at <= run);
+            usage.units = usage.units.min(total_units(&left));
+        }
+    }
+
     /// As [`Self::credit`], but takes the usage of its date, then older usage, then newer usage up to `latest`.
     pub(super) fn credit_dated(
         &mut self,
@@ -109,6 +127,14 @@ pub(super) fn take_newest(usage: &mut Vec<Usage>, mut units: u64, at: Stamp) -> 
 /// `usage` with at most [`DATES_MAX`] dates.
 pub(super) fn bounded(usage: &[Usage]) -> Vec<Usage> {
     let merge = |a: Usage, b: Usage| Usage { at: a.at.max(b.at), units: a.units.saturating_add(b.units) };
-    let runs = usage.chunks(usage.len().div_ceil(DATES_MAX).max(1));
-    runs.filter_map(|run| run.iter().copied().reduce(merge)).collect()
+    runs(usage).filter_map(|run| run.iter().copied().reduce(merge)).collect()
+}
+
+/// The earliest date that each element of [`bounded`] stands for. Empty if it merges nothing.
+pub(super) fn run_starts(usage: &[Usage]) -> Vec<Stamp> {
+    runs(usage).filter(|_| usage.len() > DATES_MAX).map(|run| run[0].at).collect()
+}
+
+fn runs(usage: &[Usage]) -> impl Iterator<Item = &[Usage]> {
+    usage.chunks(usage.len().div_ceil(DATES_MAX).max(1))
 }

@@ -44,6 +44,8 @@ pub(super) enum Change {
         received_count: Vec<u64>,
         /// Of a sliding log or counter: what earlier resets removed, and then what this one did, oldest first.
         removed: Vec<Usage>,
+        /// If this one removed too many entries to send them singly: the earliest date of each run that ends `removed`.
+        run_starts: Vec<Stamp>,
     },
     /// The sender's usage that other resets have removed, and that the reset `id` had not seen.
     ResetCorrection {
@@ -161,7 +163,7 @@ codec!(enum Change {
     4 => Claim { claim, claim_increase, replaces_earlier_claim },
     5 => Reply { reply, effects },
     6 => Revoke { id, charged_at },
-    7 => Reset { total, id, received_count, removed },
+    7 => Reset { total, id, received_count, removed, run_starts },
     8 => ResetCorrection { id, units, until },
     9 => ResetTotal { total },
     10 => LockoutCorrection { before, after },
@@ -315,8 +317,9 @@ impl Frame {
             | Change::Rollback { charged_at: stamp, .. } = &mut event.change
             {
                 shift(stamp);
-            } else if let Change::Reset { removed, .. } = &mut event.change {
+            } else if let Change::Reset { removed, run_starts, .. } = &mut event.change {
                 removed.iter_mut().for_each(|usage| shift(&mut usage.at));
+                run_starts.iter_mut().for_each(shift);
             }
         }
         self.sent_at = now;

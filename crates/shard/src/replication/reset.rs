@@ -13,7 +13,7 @@ use leasehold_model::{Key, Nanos, Stamp};
 
 use super::codec::codec;
 use super::credit::PendingCredit;
-use super::dated_credit::{Usage, bounded, take_newest};
+use super::dated_credit::{Usage, bounded, run_starts, take_newest};
 use super::event::{Change, Event};
 use crate::{LimitSpec, Shard};
 
@@ -107,8 +107,8 @@ impl Shard {
             let (region, units) = (self.replication.own_region(), self.refundable_usage(key, &spec, at));
             // Usage that was already credited here, although its charges are still on their way from other regions.
             let yet_to_arrive = self.pending_remote_credit(key, at);
-            let (has_dates, mut removed) =
-                (self.has_dates(key, &spec, at), bounded(&self.dated_usage(key, &spec, at)));
+            let (has_dates, usage) = (self.has_dates(key, &spec, at), self.dated_usage(key, &spec, at));
+            let (mut removed, run_starts) = (bounded(&usage), run_starts(&usage));
             let resets = self.resets(key, &spec, at);
             // A peer may have missed the earlier resets in the total, or forgotten them.
             if has_dates && resets.total.units > 0 {
@@ -132,7 +132,7 @@ impl Shard {
             // A strict counter's guard keeps a second counter during a partition, which is credited too.
             self.record_in_guard(region, &credit_event(key, &spec, units, at));
             let received_count = self.replication.links.iter().map(|link| link.received_count).collect();
-            self.export(key, &spec, at, Change::Reset { total, id, received_count, removed });
+            self.export(key, &spec, at, Change::Reset { total, id, received_count, removed, run_starts });
         } else if let Some(until) = self.takeovers_charged_until()
             && self.replication.resets.len() < RECORDS_MAX
         {
@@ -158,12 +158,7 @@ impl Shard {
 
     /// Merges a peer's reset with those known here, and sends this region's correction.
     pub(super) fn import_reset(&mut self, from: usize, event: &Event, at: Stamp) {
-        let &Event {
-            key,
-            ref spec,
-            change: Change::Reset { total, id, ref received_count, ref removed },
-            ..
-        } = event
+        let &Event { key, ref spec, change: Change::Reset { total, id, ref received_count, .. }, .. } = event
         else {
             return;
         };
@@ -189,7 +184,7 @@ impl Shard {
         let correction = saturate(i128::from(sent) + cleared_by_others + i128::from(undone));
         let (id, until) = (resets.latest, resets.total.until);
         self.undo_credit(key, spec, &take_newest(&mut unseen.credited, undone, at), at);
-        self.credit_reset(from, event, units, removed, at);
+        self.credit_reset(from, event, units, at);
         if correction > sent {
             self.export(key, spec, at, Change::ResetCorrection { id, units: correction, until });
             self.add_correction(own, event, (id, correction), at);
@@ -225,14 +220,24 @@ impl Shard {
     /// Credits what a corrected total clears beyond the one known here.
     pub(super) fn raise_reset_total(&mut self, from: usize, event: &Event, total: ResetTotal, at: Stamp) {
         let units = self.resets(event.key, &event.spec, event.at).merge(ResetTotal { at: event.at, ..total });
-        self.credit_reset(from, event, units, &[], at);
+        self.credit_reset(from, event, units, at);
     }
 
     /// Credits the `units` of a total that no earlier event has cleared here. Concurrent resets have the oldest usage in common,
-    /// so those are the newest that this one `removed`.
-    fn credit_reset(&mut self, from: usize, event: &Event, units: u64, removed: &[Usage], at: Stamp) {
+    /// so those are the newest that this one removed.
+    fn credit_reset(&mut self, from: usize, event: &Event, units: u64, at: Stamp) {
         self.record_in_guard(from, &credit_event(event.key, &event.spec, units, event.at));
+        let (removed, run_starts): (&[_], &[_]) =
+            if let Change::Reset { removed, run_starts, .. } = &event.change {
+                (removed, run_starts)
+            } else {
+                (&[], &[])
+            };
         let mut usage = take_newest(&mut removed.to_vec(), units, event.at);
+        let mut runs = removed.iter().rev().zip(run_starts.iter().rev());
+        if let Some((run, _)) = runs.find(|&(_, &start)| event.spec.limit.charge_expiry(1, start) <= at) {
+            self.drop_expired_part(event.key, &event.spec, &mut usage, run.at, at);
+        }
         if usage.is_empty() {
             usage.push(Usage { at: event.at, units });
         }

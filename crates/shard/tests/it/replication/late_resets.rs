@@ -19,13 +19,13 @@ impl Peers {
         peers
     }
 
-    fn reset(&mut self, region: usize) {
+    pub(super) fn reset(&mut self, region: usize) {
         let commands = vec![Command::Reset(Reset { keys: vec![KEY] })];
         self.commit(region, Batch { commands, ..Batch::default() });
     }
 
     /// Loses every frame for that long.
-    fn partition(&mut self, ms: u64) {
+    pub(super) fn partition(&mut self, ms: u64) {
         self.pass(ms);
         self.round(|_, _| false);
     }

@@ -115,3 +115,29 @@ fn a_retried_check_that_a_reset_has_cleared_is_not_credited_again() {
         check(&schedules::ALGORITHMS, YEAR, &steps, 70);
     }
 }
+
+#[test]
+fn a_late_reset_of_a_long_log_leaves_the_usage_that_it_had_not_seen() {
+    for consistency in [Consistency::Eventual, Consistency::Strict] {
+        for is_before_reset in [false, true] {
+            let mut peers = Peers::new(2, limit(Algorithm::SlidingLog, 320, 3_600), consistency);
+            for _ in 0..159 {
+                peers.check(0, 1);
+                peers.heal();
+                peers.pass(16_400);
+            }
+            peers.check(1, if is_before_reset { 5 } else { 0 });
+            peers.partition(1_000);
+            peers.check(0, 1);
+            peers.reset(0);
+            peers.partition(5_000);
+            peers.check(1, if is_before_reset { 0 } else { 5 });
+            // Most of the ten oldest entries, which are sent under one date, expire meanwhile.
+            peers.partition(195_000);
+            peers.heal();
+            assert_eq!(peers.total(), 165);
+            let remaining = [0, 1].map(|region| peers.check(region, 0));
+            assert_eq!(remaining, [315; 2], "{consistency:?}, before the reset: {is_before_reset}");
+        }
+    }
+}
