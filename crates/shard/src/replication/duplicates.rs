@@ -163,13 +163,14 @@ impl Shard {
         let own = unseen.skip_while(|own| own.key != credit.key).find(|own| {
             matches!(own.spec.limit.operation(), Operation::Settle { hold, .. } if hold_key(own.key, hold) == credit.key)
         });
+        let credited = own?.credited_usage();
         let Event { key, spec, change, at: settled_at, .. } = own?.clone();
         let id = RequestId { session: credit.key.high.into(), seq: settled_at.0 };
         self.mark_undone(id, spec.tenant, at).then_some(())?;
         if let Change::Charge { charge } = change {
             self.undo_charge(&RefundItem { key, cost: charge.units, charged_at: settled_at }, &spec, at);
-        } else if let Change::Credit { units, .. } | Change::Rollback { units, .. } = change {
-            self.undo_credit(key, &spec, &[Usage { at, units }], at);
+        } else if let Some(usage) = credited {
+            self.undo_credit(key, &spec, &[usage], at);
         }
         Some(())
     }

@@ -95,6 +95,20 @@ impl Peers {
         self.perform(region, Operation::Check, cost)
     }
 
+    /// Charges `tokens` under hold 8.
+    fn reserve(&mut self, region: usize, tokens: u64) {
+        let spec = self.spec(Operation::Check);
+        let limits = vec![spec.clone(), spec.hold(Nanos::from_secs(3_600))];
+        let demands = [(KEY, 0, tokens), (hold_key(KEY, 8), 1, 1)].map(|(key, limit, cost)| Demand {
+            key,
+            limit,
+            ask: TokenRequest::exactly(cost),
+            shadow: false,
+        });
+        let commands = vec![Command::Acquire(Acquire { demands: demands.into(), ..Acquire::default() })];
+        self.commit(region, Batch { limits, commands, ..Batch::default() });
+    }
+
     fn deliver(&mut self, link: usize) {
         let to = link % self.shards.len();
         if let Some(frame) = self.links[link].pop_front() {
@@ -365,16 +379,7 @@ fn a_refund_that_is_retried_where_its_charge_is_unknown_credits_once() {
 #[test]
 fn a_settlement_in_two_regions_counts_once_behind_more_than_a_frame_of_events() {
     let mut peers = Peers::new(2, quota(9_000), Consistency::Eventual);
-    let spec = peers.spec(Operation::Check);
-    let limits = vec![spec.clone(), spec.hold(Nanos::from_secs(3_600))];
-    let demands = [(KEY, 0, 100), (hold_key(KEY, 8), 1, 1)].map(|(key, limit, cost)| Demand {
-        key,
-        limit,
-        ask: TokenRequest::exactly(cost),
-        shadow: false,
-    });
-    let commands = vec![Command::Acquire(Acquire { demands: demands.into(), ..Acquire::default() })];
-    peers.commit(0, Batch { limits, commands, ..Batch::default() });
+    peers.reserve(0, 100);
     peers.heal();
     for _ in 0..1_100 {
         peers.check(0, 1);

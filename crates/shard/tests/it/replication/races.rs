@@ -141,3 +141,38 @@ fn a_late_reset_of_a_long_log_leaves_the_usage_that_it_had_not_seen() {
         }
     }
 }
+
+/// Two regions that have both settled a reservation of 10 tokens at 4, some 20 s later and in a partition.
+fn settled_twice(consistency: Consistency) -> Peers {
+    let mut peers = Peers::new(2, limit(Algorithm::SlidingLog, 100, 60), consistency);
+    peers.reserve(0, 10);
+    peers.heal();
+    peers.pass(14_000);
+    for region in [0, 1] {
+        peers.perform(region, Operation::Settle { hold: 8, cost: 4 }, 10);
+    }
+    peers.partition(1_000);
+    peers
+}
+
+#[test]
+fn a_reset_removes_a_reservation_that_two_regions_settled() {
+    for consistency in [Consistency::Eventual, Consistency::Strict] {
+        let mut peers = settled_twice(consistency);
+        peers.reset(0);
+        peers.partition(10_000);
+        peers.heal();
+        assert_eq!([0, 1].map(|region| peers.check(region, 0)), [100; 2], "{consistency:?}");
+    }
+}
+
+#[test]
+fn a_reservation_that_two_regions_settled_expires_with_its_charge() {
+    for consistency in [Consistency::Eventual, Consistency::Strict] {
+        let mut peers = settled_twice(consistency);
+        peers.heal();
+        assert_eq!([0, 1].map(|region| peers.check(region, 0)), [96; 2], "{consistency:?}");
+        peers.pass(35_000);
+        assert_eq!([0, 1].map(|region| peers.check(region, 0)), [100; 2], "{consistency:?}");
+    }
+}
