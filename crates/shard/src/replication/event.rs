@@ -264,7 +264,8 @@ impl Event {
         matches!(self.change, Change::Credit { .. }) && self.spec.limit.n() == 1
     }
 
-    /// Whether a peer with a higher index looks for its own attempt of the same call among its unacknowledged events.
+    /// Whether a peer looks for its own attempt of the same call among its unacknowledged events. For a settlement, only a peer
+    /// with a higher index does.
     pub(super) fn may_concern_duplicate(&self) -> bool {
         self.may_remove_hold()
             || matches!(self.change, Change::Revoke { .. })

@@ -176,3 +176,25 @@ fn a_reservation_that_two_regions_settled_expires_with_its_charge() {
         assert_eq!([0, 1].map(|region| peers.check(region, 0)), [100; 2], "{consistency:?}");
     }
 }
+
+#[test]
+fn a_waiting_refund_that_is_retried_behind_a_backlog_credits_once() {
+    // Only the lower index holds back acknowledgements, so only its backlog may exceed a frame.
+    for (waiting, charged, backlog) in [(0, 1, 1_000), (1, 0, 1_100)] {
+        let mut peers = Peers::new(2, quota(9_000), Consistency::Eventual);
+        peers.check(charged, 100);
+        for _ in 0..backlog {
+            peers.check(charged, 1);
+        }
+        for region in [waiting, charged] {
+            peers.perform_as(Some(ID), region, Operation::Refund, 100);
+        }
+        (0..40).for_each(|_| peers.round(|from, _| from == waiting));
+        peers.heal();
+        assert_eq!(
+            [0, 1].map(|region| peers.check(region, 0)),
+            [9_000 - backlog; 2],
+            "region {waiting} waits"
+        );
+    }
+}
