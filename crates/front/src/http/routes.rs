@@ -244,7 +244,8 @@ async fn reset_counters<D: Decider>(
     may_use_domain(&parts.extensions, &reset.domain)?;
     let attributes = reset.attributes();
     let target = ResetTarget { domain: &reset.domain, attributes: &attributes, rule: reset.rule.as_deref() };
-    let count = reset_within(&*api.decider, target, body::budget(&parts.headers)?).await?;
+    // Released versions accept a reset whatever that header holds.
+    let count = reset_within(&*api.decider, target, body::budget(&parts.headers).ok().flatten()).await?;
     Ok(json(&serde_json::json!({ "reset": count })))
 }
 
