@@ -108,6 +108,12 @@ pub fn flush() {
     STDERR.drain(FLUSH_TIMEOUT);
 }
 
+/// Writes a process's last words after its log, whatever the log's level and format are, and [flushes](flush) it.
+pub fn flush_with(line: &str) {
+    STDERR.add(format!("{line}\n").as_bytes());
+    flush();
+}
+
 /// Lines on standard error.
 fn lines<S>(config: &LogConfig) -> Box<dyn Layer<S> + Send + Sync>
 where

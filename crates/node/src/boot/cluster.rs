@@ -194,8 +194,7 @@ pub(crate) fn node_info(
 /// Prints the reason and exits. A node that ran on without its Raft log or vote would be unsafe.
 pub(crate) fn exit_on_fatal_error() -> FatalHandler {
     FatalHandler(Arc::new(|why| {
-        eprintln!("leasehold: this node can't go on: {why}");
-        leasehold_service::logging::flush();
+        leasehold_service::logging::flush_with(&format!("leasehold: this node can't go on: {why}"));
         std::process::exit(EXIT_FATAL);
     }))
 }

@@ -45,7 +45,7 @@ impl<F: AsFd + Send + Sync + 'static> Output<F> {
         self.0.drained.wait_while_for(&mut self.0.queue.lock(), |queue| queue.is_some(), timeout);
     }
 
-    fn add(&self, line: &[u8]) {
+    pub(super) fn add(&self, line: &[u8]) {
         let (shared, mut queue) = (&self.0, self.0.queue.lock());
         match &mut *queue {
             Some(queued) if queued.len() < QUEUED_BYTES_MAX => queued.extend_from_slice(line),
@@ -68,10 +68,11 @@ impl<F: AsFd> Shared<F> {
         let mut queue = self.queue.lock();
         while let Some(lines) = queue.as_mut().map(std::mem::take).filter(|lines| !lines.is_empty()) {
             MutexGuard::unlocked(&mut queue, || {
-                self.write_all(&lines);
+                // The queue has room for this only now.
                 if let lines @ 1.. = self.dropped_lines.swap(0, Relaxed) {
                     tracing::warn!(lines, "log lines were dropped, because standard error was not read");
                 }
+                self.write_all(&lines);
             });
         }
         *queue = None;
