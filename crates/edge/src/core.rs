@@ -271,7 +271,7 @@ impl SharedState {
     /// Adds the latest verdicts to the traffic log, and reports them to the node. `reported` sums the earlier reports.
     pub(crate) fn record_traffic(&self, reported: &mut Reported) {
         if let Some(active) = self.engine.host().active() {
-            let tallies = || active.meters.tallies(&active.book);
+            let tallies = || active.meters.kept_tallies(&active.book);
             self.traffic.note(SystemClock.boot(), tallies);
             self.stream.report_decisions(|| reported.next_report(self.metrics.totals(), tallies));
         }

@@ -466,7 +466,9 @@ async fn tell_leases_of_rules(
     changes.mark_changed();
     while let Some(Ok(())) = stop.run_until_cancelled(changes.changed()).await {
         if let Some(active) = rules.active() {
-            leases.rules_changed_to(&active.book);
+            // It visits every leased key. A panic has been logged.
+            let leases = Arc::clone(&leases);
+            drop(leasehold_task::spawn_blocking(move || leases.rules_changed_to(&active.book)).await);
         }
     }
 }

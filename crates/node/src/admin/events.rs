@@ -119,7 +119,7 @@ impl<A: NodeAuthority> EventRecorder<A> {
     fn poll(&mut self) {
         if let Some(active) = self.core.rules.active() {
             self.core.traffic.note(clock::boot(), || {
-                let own_verdicts_by_rule = active.meters.tallies(&active.book);
+                let own_verdicts_by_rule = active.meters.kept_tallies(&active.book);
                 self.core.metrics.sidecar_streams().reported_decisions.lock().added_to(own_verdicts_by_rule)
             });
         }

@@ -10,6 +10,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 
+use crate::traffic::RULES_KEPT;
+
 /// The `rule` label of limits that come with a request. It cannot clash, because rule names begin with a letter.
 pub(super) const REQUEST_SUPPLIED_LIMIT_LABEL: &str = "(override)";
 
@@ -190,18 +192,22 @@ impl RuleMeters {
 
     /// The verdicts of each rule, by domain and in rule order. `book` must be the set that these meters were resolved for.
     pub fn tallies(&self, book: &RuleBook) -> Vec<RuleTally> {
-        let mut tallies = Vec::new();
-        for domain in book.domains.values() {
-            for rule in &domain.rules {
-                let labels = Labels::of(rule);
-                tallies.extend(self.find(rule).map(|meter| meter.tally(&labels)));
-            }
-            let labels = Labels::of_request_limits(&domain.name);
-            let request_limits = self.request_limits.iter().find(|(name, _)| *name == domain.name);
-            let tally = request_limits.map(|(_, meter)| meter.tally(&labels));
-            tallies.extend(tally.filter(|tally| tally.allowed.saturating_add(tally.denied) > 0));
-        }
-        tallies
+        self.each_tally(book).collect()
+    }
+
+    /// The first [`RULES_KEPT`] of [`Self::tallies`], which take little time however many rules there are.
+    pub fn kept_tallies(&self, book: &RuleBook) -> Vec<RuleTally> {
+        self.each_tally(book).take(RULES_KEPT).collect()
+    }
+
+    fn each_tally(&self, book: &RuleBook) -> impl Iterator<Item = RuleTally> {
+        book.domains.values().flat_map(|domain| {
+            let rules =
+                domain.rules.iter().filter_map(|rule| Some(self.find(rule)?.tally(&Labels::of(rule))));
+            let request_limits = self.of_request_limits(&domain.name);
+            let tally = request_limits.map(|meter| meter.tally(&Labels::of_request_limits(&domain.name)));
+            rules.chain(tally.filter(|tally| tally.allowed.saturating_add(tally.denied) > 0))
+        })
     }
 
     fn find(&self, rule: &Arc<Rule>) -> Option<&RuleMeter> {
@@ -213,7 +219,11 @@ impl RuleMeters {
         if !rule.name.is_empty() {
             return None;
         }
-        let index = self.request_limits.binary_search_by(|(domain, _)| domain.cmp(&rule.domain)).ok()?;
+        self.of_request_limits(&rule.domain)
+    }
+
+    fn of_request_limits(&self, domain: &Arc<str>) -> Option<&RuleMeter> {
+        let index = self.request_limits.binary_search_by(|(other, _)| other.cmp(domain)).ok()?;
         Some(&self.request_limits[index].1)
     }
 }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_limit::Decision;
@@ -33,8 +34,8 @@ pub(super) struct Metrics {
 
 #[derive(Clone, Debug, Default)]
 struct Counts {
-    /// By labels, in the order of [`HIT_METRICS`].
-    hits: BTreeMap<String, [u64; HIT_METRICS.len()]>,
+    /// By labels, in the order of [`HIT_METRICS`]. A scrape copies them under the lock that every call takes.
+    hits: BTreeMap<Arc<str>, [u64; HIT_METRICS.len()]>,
     calls: u64,
     time: Duration,
     buckets: [u64; BUCKETS_SECONDS.len()],
@@ -69,10 +70,14 @@ impl Metrics {
             };
             let mut series = labels(request.domain, &settings.metric_path(&descriptor.attributes));
             let hits = &mut self.counts.lock().hits;
-            if hits.len() >= SERIES_MAX && !hits.contains_key(&series) {
+            if hits.len() >= SERIES_MAX && !hits.contains_key(&*series) {
                 series = labels(request.domain, &["overflow".to_owned()]);
             }
-            for (count, more) in hits.entry(series).or_default().iter_mut().zip(self.classify(
+            let counts = match hits.get_mut(&*series) {
+                Some(counts) => counts,
+                None => hits.entry(series.into()).or_default(),
+            };
+            for (count, more) in counts.iter_mut().zip(self.classify(
                 limit,
                 decision,
                 sent.hits_addend.unwrap_or(message.hits_addend.max(1).into()),
