@@ -14,7 +14,7 @@ groups:
     for: 30s
     labels: { severity: critical }
     annotations:
-      summary: "{{ $labels.instance }} knows no leader of {{ $value }} of its shards"
+      summary: "{{ $labels.instance }} knows no leader of {{ $value }} shards"
       description: Counters of these shards are unavailable. An election takes less than a second; this has lasted for thirty.
   - alert: LeaseholdMembersUnreachable
     expr: leasehold_cluster_members_unreachable > 0
