@@ -123,3 +123,26 @@ async fn both_sides_of_a_partition_keep_serving_and_lose_no_usage_in_a_restart()
     }
     regions.cluster.wait_until_equal(WITHIN).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quiet_sidecar_keeps_its_node_while_it_asks_for_the_key_of_a_lost_region() {
+    let mut regions = Regions::prepare(2, 1, Some(4), RULES).await;
+    regions.start().await;
+    let (sidecar, deadline) = (regions.sidecars[0].http(), Deadline::after(WITHIN));
+    check_with_retries(&sidecar, &request("window", "a", 1)).await;
+    regions.cluster.kill(1);
+    let query = async |user: u32| {
+        let body = json!({ "domain": "shop", "attributes": { "exact": user.to_string() } });
+        sidecar.post("/v1/usage", &body).await.status
+    };
+    let mut user = 0;
+    while query(user).await == 200 {
+        assert!(!deadline.passed(), "every key is at home in the first region");
+        user += 1;
+    }
+    for _ in 0..3 {
+        assert_eq!(query(user).await, 503);
+    }
+    let log = regions.sidecars[0].process.printed();
+    assert!(!log.contains("the node reaches no owner"), "{log}");
+}

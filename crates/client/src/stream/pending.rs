@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::pack::{Operation, Packer, Traced};
-use super::queues::{Queues, StreamChoice};
+use super::queues::{Abandoned, Queues, StreamChoice};
 use super::reachability::Reachability;
 use crate::{AnswerSender, Grant, LeaseError, UpstreamAnswer};
 
@@ -300,7 +300,10 @@ impl PendingRequests {
             self.reachability.record_reached(now);
             return false;
         };
-        if self.open.get(answer.tag).is_some_and(|open| open.traced.operation.names(is_in_other_region)) {
+        // The node gives up at the request's deadline too, so its answer often finds the request expired.
+        let abandoned = self.queues.primary.abandoned.get(&answer.tag).map(|abandoned| &abandoned.operation);
+        let operation = self.open.get(answer.tag).map(|open| &open.traced.operation).or(abandoned);
+        if operation.is_some_and(|operation| operation.names(is_in_other_region)) {
             return false;
         }
         let sent =
@@ -310,9 +313,10 @@ impl PendingRequests {
 
     /// The rollback to send if this is the late admission of a check that its failure mode has refused.
     pub(super) fn take_rollback(&mut self, via: StreamChoice, answer: &Answer) -> Option<Operation> {
-        let abandoned = self.queues.of(via).abandoned.remove(&answer.tag)?;
+        let abandoned =
+            self.queues.of(via).abandoned.remove(&answer.tag).filter(|one| one.has_generated_id)?;
         let Outcome::Acquired(acquired) = &answer.outcome else { return None };
-        abandoned.rollback(acquired)
+        abandoned.operation.rollback(acquired)
     }
 
     /// Completes a request, and returns its responder, response and latency. `None` if nobody waits for it.
@@ -378,10 +382,9 @@ impl PendingRequests {
             } else {
                 responders.extend(open.responder);
                 self.queues.all().any(|queue| queue.unsent.remove(&tag));
-                if open.has_generated_id
-                    && let Some(queue) = self.queues.all().find(|queue| queue.in_flight.contains_key(&tag))
-                {
-                    queue.abandoned.insert(tag, open.traced.operation);
+                if let Some(queue) = self.queues.all().find(|queue| queue.in_flight.contains_key(&tag)) {
+                    let (operation, has_generated_id) = (open.traced.operation, open.has_generated_id);
+                    queue.abandoned.insert(tag, Abandoned { operation, has_generated_id });
                 }
             }
         }

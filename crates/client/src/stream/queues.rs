@@ -34,8 +34,8 @@ pub(super) struct Queue {
     pub(super) unsent: BTreeSet<u64>,
     /// Send times of unanswered requests on the current connection, including expired ones.
     pub(super) in_flight: BTreeMap<u64, Instant>,
-    /// The expired ones among them that no caller can retry.
-    pub(super) abandoned: BTreeMap<u64, Operation>,
+    /// The expired ones among them.
+    pub(super) abandoned: BTreeMap<u64, Abandoned>,
     /// The last watermark sent to this node: the sidecar will not retry its own sequence numbers below it.
     pub(super) settled_below: u64,
     /// Since when the stream has had pending requests and no response.
@@ -45,6 +45,14 @@ pub(super) struct Queue {
     /// Wakes the task of its stream.
     pub(super) wake: Arc<Notify>,
     is_closing: bool,
+}
+
+/// A request that has expired in flight.
+#[derive(Debug)]
+pub(super) struct Abandoned {
+    pub(super) operation: Operation,
+    /// No caller can retry it, so a late admission is rolled back.
+    pub(super) has_generated_id: bool,
 }
 
 #[derive(Debug, Default)]

@@ -399,14 +399,16 @@ fn unreachable(tag: u64) -> Answer {
 
 #[test]
 fn a_node_is_not_left_for_an_owner_in_a_lost_region() {
-    for is_in_other_region in [false, true] {
+    for (is_in_other_region, has_expired) in [(false, false), (false, true), (true, false), (true, true)] {
         let (mut pending, now) = pending();
         let demands = vec![Demand { key: Key::MIN, limit: 0, ask: TokenRequest::PEEK, shadow: false }];
         let (query, caller) = (Operation::preview(vec![global(5)], demands).unwrap(), oneshot::channel().0);
         pending.enqueue(None, query, (now, later(now, 5)), Responder::Caller(caller)).unwrap();
         let tag = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().asks[0].tag;
-        let switches = pending.should_switch_node(&unreachable(tag), |_| is_in_other_region, later(now, 2));
-        assert_eq!(switches, !is_in_other_region);
+        let answered_at = later(now, if has_expired { 6 } else { 2 });
+        assert_eq!(pending.take_expired(answered_at).len(), usize::from(has_expired));
+        let switches = pending.should_switch_node(&unreachable(tag), |_| is_in_other_region, answered_at);
+        assert_eq!(switches, !is_in_other_region, "{has_expired}");
     }
 }
 
