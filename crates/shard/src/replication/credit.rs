@@ -137,8 +137,15 @@ impl Shard {
     }
 
     /// Credits the usage that another region's refund or reset has `removed`, and keeps the rest for the charges that are
-    /// still on their way.
-    pub(super) fn import_credit(&mut self, key: Key, spec: &LimitSpec, removed: &[Usage], at: Stamp) {
+    /// still on their way. A refund was `made_after` that usage, and its own charge may be from any time in between.
+    pub(super) fn import_credit(
+        &mut self,
+        key: Key,
+        spec: &LimitSpec,
+        removed: &[Usage],
+        made_after: Nanos,
+        at: Stamp,
+    ) {
         let counts = |usage: &&Usage| !slides(&spec.limit) || at < spec.limit.charge_expiry(1, usage.at);
         let removed = removed.iter().filter(counts);
         let Some(newest) = removed.clone().map(|usage| usage.at).max() else { return };
@@ -146,19 +153,18 @@ impl Shard {
         let is_refund = spec.limit.operation() == Operation::Refund;
         let fraction = self.fraction_cleared_by(key, spec, units, at).filter(|_| is_refund);
         let date = if self.has_dates(key, spec, at) { charged_by(&spec.limit, newest, at) } else { newest };
+        let refunded_at = date.max(newest.after(made_after));
         // A later refund may have credited this one's charge. This one then has to offset that refund's charge instead.
         let known = self.replication.pending_credits.get(&key).into_iter().flatten();
         let latest = known
             .filter(|other| !other.has_expired(at))
-            .fold(date, |latest, other| latest.max(other.refunded_at));
+            .fold(refunded_at, |latest, other| latest.max(other.refunded_at));
         let credited = removed
             .fold(0_u64, |sum, &usage| sum.saturating_add(self.credit_dated(key, spec, usage, latest, at)));
         self.log_credit_for_reservations(key, spec, units, at);
         let rest = if units == u64::MAX { 0 } else { units - credited };
-        let mut credit = PendingCredit::remote(rest, date, spec);
-        if rest > 0 || fraction.is_some() {
-            credit.refunded_at = latest;
-        }
+        let refunded_at = if rest > 0 || fraction.is_some() { latest } else { refunded_at };
+        let credit = PendingCredit { refunded_at, ..PendingCredit::remote(rest, date, spec) };
         self.keep_pending_credit(key, credit, credited, at);
         self.keep_rest_of_token(key, credit, fraction, at);
     }

@@ -34,6 +34,8 @@ pub(super) enum Change {
         units: u64,
         /// If it settles a reservation in a bucket: when that was charged.
         reserved_at: Option<Stamp>,
+        /// If the event has the date of the usage that a refund removed: how much later that refund was made.
+        made_after: Nanos,
     },
     /// The same for a reset.
     Reset {
@@ -157,7 +159,7 @@ pub struct Exchange {
 codec!(Event { key, spec, version, at, change });
 codec!(enum Change {
     0 => Charge { charge },
-    1 => Credit { units, reserved_at },
+    1 => Credit { units, reserved_at, made_after },
     2 => Rollback { units, charged_at },
     3 => Lockout { shortfall },
     4 => Claim { claim, claim_increase, replaces_earlier_claim },
@@ -185,7 +187,7 @@ codec!(Exchange { topology, frames, claim_requests });
 
 impl Change {
     pub(super) const fn credit(units: u64) -> Self {
-        Self::Credit { units, reserved_at: None }
+        Self::Credit { units, reserved_at: None, made_after: Nanos::ZERO }
     }
 
     /// The units that it charges, or minus those that it credits. Resets do not count.
@@ -241,7 +243,7 @@ impl Event {
     pub(super) fn credited_usage(&self) -> Option<Usage> {
         if let Change::Rollback { units, charged_at } = self.change {
             Some(Usage { at: charged_at, units })
-        } else if let Change::Credit { units, reserved_at } = self.change {
+        } else if let Change::Credit { units, reserved_at, .. } = self.change {
             Some(Usage { at: reserved_at.unwrap_or(self.at), units })
         } else {
             None

@@ -110,7 +110,9 @@ impl Shard {
                 continue;
             }
             for usage in &effect.credited {
-                self.export(*key, spec, usage.at, Change::credit(usage.units));
+                let credit =
+                    Change::Credit { units: usage.units, reserved_at: None, made_after: at.since(usage.at) };
+                self.export(*key, spec, usage.at, credit);
             }
             // Even a refund of nothing may have carried the counter over to new rules, and the peers must follow.
             if *units == 0

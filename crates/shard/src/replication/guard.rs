@@ -205,7 +205,7 @@ impl Guard {
                     (noted.claim_increase, noted.until) = (claim_increase, usable_until(&claim, at));
                 }
             }
-            (&Change::Credit { units, reserved_at }, Some(side)) => {
+            (&Change::Credit { units, reserved_at, .. }, Some(side)) => {
                 let units = TokenRequest::exactly(as_charged(units, reserved_at, side));
                 limit.perform(Operation::Refund, &mut side.counter, at, units, Outstanding::NONE);
                 return;

@@ -131,10 +131,12 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
             {
                 *units -= charge.remove(*units)
             }
-            (Change::Credit { units: old, reserved_at: first }, Change::Credit { units, reserved_at })
-                if limit.merges(earlier.at, at) =>
-            {
+            (
+                Change::Credit { units: old, reserved_at: first, made_after: last },
+                Change::Credit { units, reserved_at, made_after },
+            ) if limit.merges(earlier.at, at) => {
                 *first = (*first).min(*reserved_at);
+                *last = (*last).max(at.after(*made_after).since(earlier.at));
                 *old = old.saturating_add(std::mem::take(units));
             }
             (

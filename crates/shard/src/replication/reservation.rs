@@ -195,7 +195,12 @@ impl Shard {
         });
         let units = self.credit(key, spec, unused - clipped, at);
         self.log_credit_for_reservations(key, spec, units, at);
-        self.export(key, spec, at, Change::Credit { units, reserved_at: Some(charged_at) });
+        self.export(
+            key,
+            spec,
+            at,
+            Change::Credit { units, reserved_at: Some(charged_at), made_after: Nanos::ZERO },
+        );
     }
 
     /// Starts the log of credits for each bucket in which a new reservation waits for earlier usage to refill.

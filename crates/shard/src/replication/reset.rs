@@ -241,7 +241,7 @@ impl Shard {
         if usage.is_empty() {
             usage.push(Usage { at: event.at, units });
         }
-        self.import_credit(event.key, &event.spec, &usage, at);
+        self.import_credit(event.key, &event.spec, &usage, Nanos::ZERO, at);
     }
 
     /// Sums up this region's stream to `peer`, from `position` on: the events in the send window, the backlog that

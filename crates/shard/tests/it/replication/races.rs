@@ -198,3 +198,18 @@ fn a_waiting_refund_that_is_retried_behind_a_backlog_credits_once() {
         );
     }
 }
+
+#[test]
+fn a_refund_that_overtakes_its_charge_counts_although_the_usage_that_it_took_is_refunded_too() {
+    let steps = [
+        Check { request: 1, region: 0 },
+        Deliver { from: 0, to: 1 },
+        Deliver { from: 0, to: 2 },
+        Refund { request: 1, region: 0 },
+        Check { request: 0, region: 0 },
+        Refund { request: 0, region: 1 },
+        Check { request: 2, region: 0 },
+        Deliver { from: 1, to: 2 },
+    ];
+    check(&schedules::ALGORITHMS, YEAR, &steps, 70);
+}
