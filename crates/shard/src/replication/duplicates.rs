@@ -123,16 +123,25 @@ impl Shard {
         at: Stamp,
     ) {
         let own_region = self.replication.own_region();
-        let yields = |(own, theirs): &(&Effect, &Effect)| {
-            own.uncredited_units > 0 && (own.units, refunded_at, from) < (theirs.units, reply.at, own_region)
-        };
-        let yielding: Vec<_> = own.unwrap_or(theirs).iter().zip(theirs).filter(yields).collect();
-        if yielding.is_empty() || !self.mark_undone(waiting_part_id(reply.id), reply.tenant, at) {
-            return;
+        for (index, (own, theirs)) in own.unwrap_or(theirs).iter().zip(theirs).enumerate() {
+            if (own.units, refunded_at, from) < (theirs.units, reply.at, own_region) {
+                self.undo_waiting_part(from, reply, (index, own), refunded_at, at);
+            }
         }
-        for (Effect { key, spec, uncredited_units, .. }, _) in yielding {
+    }
+
+    /// Ends the wait of effect `index` of this region's refund, and undoes what it has credited while it waited.
+    fn undo_waiting_part(
+        &mut self,
+        peer: usize,
+        &CachedReply { id, tenant, .. }: &CachedReply,
+        (index, Effect { key, spec, uncredited_units, .. }): (usize, &Effect),
+        refunded_at: Stamp,
+        at: Stamp,
+    ) {
+        if *uncredited_units > 0 && self.mark_undone(waiting_part_id(id, index), tenant, at) {
             let left = self.cancel_pending_credit(*key, refunded_at).unwrap_or(0);
-            let mut credited = self.credited_after_waiting(from, reply.id, *key);
+            let mut credited = self.credited_after_waiting(peer, id, *key);
             let units = total_units(&credited).min(uncredited_units.saturating_sub(left));
             self.undo_credit(*key, spec, &take_newest(&mut credited, units, at), at);
         }
@@ -183,12 +192,12 @@ impl Shard {
             .then(|| self.replication.links[from].send_window.iter())?;
         let own = unseen.find(|own| own.reply_id() == Some(id))?.clone();
         let Change::Reply { reply, effects } = own.change else { return None };
+        // A duplicate in another region may have undone either part already.
+        for effect in effects.iter().enumerate() {
+            self.undo_waiting_part(from, &reply, effect, own.at, at);
+        }
         self.mark_undone(id, reply.tenant, at).then_some(())?;
-        for Effect { key, spec, mut credited, uncredited_units, .. } in effects {
-            let credited_later = self
-                .cancel_pending_credit(key, own.at)
-                .map_or(0, |left| uncredited_units.saturating_sub(left));
-            credited.push(Usage { at: own.at, units: credited_later });
+        for Effect { key, spec, credited, .. } in effects {
             self.undo_credit(key, &spec, &credited, at);
         }
         Some(())
@@ -234,9 +243,9 @@ pub(crate) const fn peer_reply_id(id: RequestId) -> RequestId {
     RequestId { session: id.session ^ u128::from_be_bytes(*b"reply-of-a-peer."), ..id }
 }
 
-/// The id under which the part of a refund that waited for its charge is undone.
-const fn waiting_part_id(id: RequestId) -> RequestId {
-    RequestId { session: id.session ^ u128::from_be_bytes(*b"rest-of-a-refund"), ..id }
+/// The id under which the part of a refund's effect `index` that waited for its charge is undone.
+const fn waiting_part_id(id: RequestId, index: usize) -> RequestId {
+    RequestId { session: id.session ^ u128::from_be_bytes(*b"rest-of-a-refund") ^ index as u128, ..id }
 }
 
 /// The id that marks a request as undone in favour of a peer's copy.

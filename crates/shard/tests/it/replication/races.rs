@@ -213,3 +213,25 @@ fn a_refund_that_overtakes_its_charge_counts_although_the_usage_that_it_took_is_
     ];
     check(&schedules::ALGORITHMS, YEAR, &steps, 70);
 }
+
+#[test]
+fn a_retried_refund_of_a_refused_check_credits_nothing() {
+    let refund_id = RequestId { session: ID.session ^ leasehold_shard::REFUND_SALT, ..ID };
+    for refunding in [[0, 2], [2, 0]] {
+        // The regions that have heard of each other's refund when the refusal arrives.
+        for informed in [&[][..], &[0], &[2], &[0, 2]] {
+            let mut peers = Peers::new(3, quota(1_000), Consistency::Eventual);
+            peers.check(0, 200);
+            peers.heal();
+            peers.perform_as(Some(ID), 1, Operation::Check, 900);
+            for region in refunding {
+                peers.pass(1);
+                peers.perform_as(Some(refund_id), region, Operation::Refund, 900);
+            }
+            (0..20).for_each(|_| peers.round(|from, to| from != 1 && informed.contains(&to)));
+            peers.heal();
+            let remaining = [0, 1, 2].map(|region| peers.check(region, 0));
+            assert_eq!(remaining, [800; 3], "{refunding:?}, {informed:?}");
+        }
+    }
+}
