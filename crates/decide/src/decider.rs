@@ -1,11 +1,10 @@
 //! The [`Decider`] trait, which the APIs call, and the errors of a check.
 
-use std::fmt::Display;
 use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-use leasehold_limit::check::{Answer, Attribute, RETRY_UNDECIDED, Request};
+use leasehold_limit::check::{Answer, Attribute, Request};
 use leasehold_model::{Nanos, RequestId};
 
 use crate::{CheckOptions, Reservation, Reserved, RuleUsage, Settlement, bounds};
@@ -164,23 +163,12 @@ pub enum CheckError {
     /// The request id belongs to a different request. Send a new id.
     #[error("request_id: it was used for a different request, or for an earlier reservation; send a new one")]
     RequestIdReused,
-    /// The server is overloaded or [unavailable](Self::unavailable). Retry after the given time.
-    #[error("{}{reason}", if reason.starts_with(UNAVAILABLE) { "" } else { "overloaded: " })]
+    /// The server is overloaded or not ready, or cannot reach an owner that the call needs. Retry after the given time.
+    #[error("{reason}")]
     Overloaded {
         /// What is full or missing.
         reason: String,
         /// When to retry.
         retry_after: Nanos,
     },
-}
-
-const UNAVAILABLE: &str = "unavailable: ";
-
-impl CheckError {
-    /// The server is not ready, or cannot reach an owner that the call needs. Callers treat that like overload, but its
-    /// message must not send an operator looking for capacity.
-    #[must_use]
-    pub fn unavailable(reason: impl Display) -> Self {
-        Self::Overloaded { reason: format!("{UNAVAILABLE}{reason}"), retry_after: RETRY_UNDECIDED }
-    }
 }

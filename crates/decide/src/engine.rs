@@ -35,8 +35,8 @@ use crate::plan::{Plan, Planner, SourcedDecisions};
 use crate::region::{self, key_in_rule_scope};
 use crate::shaping::DelayedAnswers;
 use crate::{
-    Active, Authority, CheckError, CheckOptions, Decider, Host, Proposal, ProposalReply, ProposeError,
-    Readiness, Region, Reservation, Reserved, ResetTarget, RuleUsage, Settlement, Usage, bounds,
+    Active, Authority, CheckError, CheckOptions, Decider, Host, Proposal, ProposalReply, Readiness, Region,
+    Reservation, Reserved, ResetTarget, RuleUsage, Settlement, Usage, bounds,
 };
 
 /// Retries of a request whose counters were evicted between the peek and the charge. Only unused counters are evicted, so a
@@ -180,7 +180,7 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
         for keys in keys.chunks(self.demands_max.max(1)) {
             let commands = vec![Command::Reset(Reset { keys: keys.to_vec() })];
             let proposal = Proposal { batch: Batch { commands, ..Batch::default() }, terms: Vec::new() };
-            match self.authority.propose(proposal, deadline.0).await.map_err(undecided)?.reply {
+            match self.authority.propose(proposal, deadline.0).await.map_err(overloaded)?.reply {
                 Reply::Reset(part) => had_usage = had_usage.saturating_add(part),
                 Reply::Acquired(_) | Reply::Refunded(_) | Reply::Refused(_) | Reply::Leased(_) => {
                     return Err(bounds::invalid(
@@ -319,8 +319,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
     /// The error while no rules are loaded. Even "no rule matches" would be a guess then.
     fn no_rules_error(&self) -> CheckError {
         match self.readiness() {
-            Readiness::NotReady(reason) => CheckError::unavailable(reason),
-            Readiness::Ready => CheckError::unavailable("the rules are not known yet"),
+            Readiness::NotReady(reason) => overloaded(reason),
+            Readiness::Ready => overloaded("the rules are not known yet"),
         }
     }
 
@@ -458,13 +458,6 @@ fn salted_by_operation(id: RequestId, planner: &Planner<'_>) -> RequestId {
         Some(Usage::Refund) => REFUND_SALT,
     };
     RequestId { session: id.session ^ salt, ..id }
-}
-
-fn undecided(error: ProposeError) -> CheckError {
-    match error {
-        ProposeError::Unreachable => CheckError::unavailable(error),
-        ProposeError::Overloaded(reason) => overloaded(reason),
-    }
 }
 
 pub(crate) fn overloaded(reason: impl ToString) -> CheckError {

@@ -13,7 +13,7 @@ use leasehold_decide::{
     RetryWindow, RuleHistory, RuleUsage, Settlement, TopKeys,
 };
 use leasehold_identity::{Credentials, Name};
-use leasehold_limit::check::{Answer, Request};
+use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos, RequestId};
 use leasehold_service::decisions::Reported;
@@ -137,7 +137,7 @@ impl SharedState {
         if self.rules_identity.load().as_deref().is_some_and(|name| !name.domains.has(domain)) {
             self.metrics.rejected();
             let reason = format!("waiting for a node to hand out the rules of {domain:?}");
-            return Err(CheckError::unavailable(reason));
+            return Err(CheckError::Overloaded { reason, retry_after: RETRY_UNDECIDED });
         }
         Ok(())
     }

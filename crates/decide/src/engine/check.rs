@@ -15,7 +15,7 @@ use leasehold_limit::late::WhenLate;
 use leasehold_model::{Key, Nanos};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Engine, PlanStatus, decisions_of, require_rule};
+use super::{Engine, PlanStatus, decisions_of, overloaded, require_rule};
 use crate::batch_order::Turn;
 use crate::deadline::{Deadline, decision_budget};
 use crate::plan::{Plan, Planner};
@@ -297,9 +297,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             );
         }
         if must_be_retried {
-            return Err(CheckError::unavailable(
-                "the usage may not have been recorded; retry with the same request_id",
-            ));
+            return Err(overloaded("the usage may not have been recorded; retry with the same request_id"));
         }
         let mut answer = plan.into_answer();
         self.show_ends_of_restrictions(planner, &mut answer);

@@ -38,7 +38,7 @@ pub(super) async fn call_owners(
         deadline.call(|| authority.propose(Proposal { batch, terms }, deadline.0)).await?
     };
     let CallResult::Answered(proposed) = result else {
-        return Err(CheckError::unavailable("the counter's owner did not answer; it is safe to retry"));
+        return Err(overloaded("the counter's owner is unavailable; it is safe to retry"));
     };
     match proposed.reply {
         Reply::Acquired(acquired) => Ok(acquired.decisions),

@@ -87,7 +87,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             && !reservation.is_signed_by(&domain.secret)
         {
             if self.host.is_offline(&active.book) {
-                return Err(CheckError::unavailable("no node has been reached yet; it is safe to retry"));
+                return Err(super::overloaded("no node has been reached yet; it is safe to retry"));
             }
             return Err(bounds::invalid(
                 "reservation",

@@ -8,6 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use leasehold_decide::decision_budget;
+use leasehold_limit::check::RETRY_UNDECIDED;
 
 use crate::{CheckError, Decider, ResetTarget, ServerLimits};
 
@@ -46,7 +47,8 @@ pub(crate) async fn reset_within(
 ) -> Result<u32, CheckError> {
     let Some(timeout) = timeout else { return decider.reset(target).await };
     within(pin!(decider.reset(target)), decision_budget(timeout)).await.unwrap_or_else(|| {
-        Err(CheckError::unavailable("the counters' owners did not answer in time; the reset may still apply"))
+        let reason = "the counters' owners did not answer in time; the reset may still apply".to_owned();
+        Err(CheckError::Overloaded { reason, retry_after: RETRY_UNDECIDED })
     })
 }
 

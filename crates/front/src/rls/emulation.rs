@@ -12,7 +12,7 @@ use futures_util::FutureExt as _;
 use http::header::CONTENT_TYPE;
 use http::{Extensions, Response, StatusCode, Uri};
 use http_body_util::Either;
-use leasehold_limit::check::{Answer, Request, RuleAnswer};
+use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, RuleAnswer};
 use leasehold_wire::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
 use leasehold_wire::rls::ResponseOptions;
 use tokio::time::Instant;
@@ -178,5 +178,8 @@ pub(crate) fn respond(
         }
         None => ResponseOptions::default().response(message, answer),
     };
-    response.ok_or_else(|| CheckError::unavailable(answer.unavailable_reason()))
+    response.ok_or_else(|| CheckError::Overloaded {
+        reason: answer.unavailable_reason().to_owned(),
+        retry_after: RETRY_UNDECIDED,
+    })
 }

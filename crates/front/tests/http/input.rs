@@ -330,13 +330,7 @@ async fn a_reset_is_answered_before_the_callers_timeout() {
     request.headers_mut().insert("x-request-timeout-ms", 300.into());
     let reply =
         tokio::time::timeout(std::time::Duration::from_millis(299), send(&admitting().1, request)).await;
-    let reply = reply.expect("an answer in time");
-    assert_eq!(reply.status.as_u16(), 503);
-    assert!(
-        reply.json()["detail"].as_str().unwrap().starts_with("unavailable: the counters"),
-        "{}",
-        reply.body
-    );
+    assert_eq!(reply.expect("an answer in time").status.as_u16(), 503);
 }
 
 #[tokio::test]
