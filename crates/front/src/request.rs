@@ -1,7 +1,6 @@
-//! Request handling that all APIs share: size limits, timeouts, body buffering, batches and slow work.
+//! Request handling that all APIs share: size limits, timeouts, body buffering and batches.
 
 pub(crate) mod batch;
-pub(crate) mod blocking;
 pub mod bounds;
 pub(crate) mod chunks;
 pub(crate) mod timeout;

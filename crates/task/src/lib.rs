@@ -6,6 +6,7 @@ mod repoll;
 mod staggered;
 
 use std::any::Any;
+use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -42,6 +43,26 @@ pub fn spawn_blocking<T: Send + 'static>(
 ) -> impl Future<Output = Result<T, JoinError>> + Send {
     let task = spawn_blocking_boxed(Box::new(|| Box::new(work())));
     async { Ok(*task.await?.downcast().expect("the task returns what `work` does")) }
+}
+
+/// The result of `work` on `state`, computed on a blocking thread. A panic continues in the caller's task.
+///
+/// For work that grows with the rules or keys. One busy runtime thread can hold up all checks, because it may be the one that
+/// polls the sockets.
+///
+/// # Panics
+/// Outside a tokio runtime.
+pub async fn run_blocking<S: Send + Sync + 'static, T: Send + 'static>(
+    state: &Arc<S>,
+    work: impl FnOnce(&S) -> T + Send + 'static,
+) -> T {
+    let state = Arc::clone(state);
+    match spawn_blocking(move || work(&state)).await.map_err(JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is stopping, and drops the caller's task too.
+        Err(Err(_)) => std::future::pending().await,
+    }
 }
 
 /// As [`spawn`], for a task that is boxed already.

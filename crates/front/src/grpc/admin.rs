@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use leasehold_limit::rules::RuleError;
 use leasehold_model::{RulesVersion, ShardId};
+use leasehold_task::run_blocking;
 use leasehold_wire::duration;
 use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::proto::leasehold::v1::admin_server::AdminServer;
@@ -23,7 +24,6 @@ use tonic::{Response, Status};
 use super::check_status;
 use crate::access::caller::may_see_values;
 use crate::leases::{LEASES_DEFAULT, LEASES_MAX};
-use crate::request::blocking::run_blocking;
 use crate::top_keys::{TOP_KEYS_DEFAULT, TOP_KEYS_MAX, TopKeysQuery};
 use crate::{Admin, AdminError, Readiness, bounds};
 

@@ -27,13 +27,13 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ETAG, IF_MATCH};
 use http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode};
 use leasehold_model::RulesVersion;
+use leasehold_task::run_blocking;
 use serde_json::json;
 
 use super::problem::{Problem, RuleErrors};
 use super::routes::{admin_peek, get_only, json, live, not_found, post_only, readiness, with_correlation_id};
 use super::{body, page};
 use crate::access::caller::Caller;
-use crate::request::blocking::run_blocking;
 use crate::{Admin, Decider, Readiness, bounds};
 
 const OPENMETRICS: HeaderValue =

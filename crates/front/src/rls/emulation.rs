@@ -13,13 +13,13 @@ use http::header::CONTENT_TYPE;
 use http::{Extensions, Response, StatusCode, Uri};
 use http_body_util::Either;
 use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, RuleAnswer};
+use leasehold_task::run_blocking;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
 use leasehold_wire::rls::ResponseOptions;
 use tokio::time::Instant;
 
 use self::metrics::Metrics;
 use crate::http::HttpConfig;
-use crate::request::blocking::run_blocking;
 use crate::{CheckError, Decider, Handler, RequestBody, ResponseBody, RulesStatus, client_router};
 
 const RLS_PATH: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
