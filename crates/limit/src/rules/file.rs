@@ -12,7 +12,7 @@ use super::escrow::FallbackSettings;
 use super::fields::{Fields, domain_name, expect_list, expect_one_of, expect_text, is_attribute_name};
 use super::index::Index;
 use super::normalize::Normalizers;
-use super::options::Lookup;
+use super::options::{Lookup, positions_by_name};
 use super::overrides::{self, ExactOverrides, OverrideTable, RuleWithOverrides};
 use super::ratelimit::{self, is_ratelimit};
 use super::rule::{DeclaredAttributes, FAILURE_MODES, FailureMode, FileContext, ParsedRule};
@@ -151,6 +151,7 @@ fn read_native(
     let envoy_override_options = RuleOptions { best_effort, ..RuleOptions::default() };
     let options = DomainOptions {
         lookup,
+        by_name: positions_by_name(&rules),
         normalizers,
         envoy_override_options,
         on_unavailable,

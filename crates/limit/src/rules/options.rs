@@ -42,6 +42,8 @@ pub struct RuleOptions {
 #[derive(Clone, Debug, Default)]
 pub struct DomainOptions {
     pub(super) lookup: Lookup,
+    /// The rules' positions, sorted by name.
+    pub(super) by_name: Arc<[usize]>,
     pub(super) normalizers: Normalizers,
     /// For a limit that Envoy sends with the request.
     pub(super) envoy_override_options: RuleOptions,
@@ -153,7 +155,23 @@ impl Rule {
     }
 }
 
+pub(super) fn positions_by_name(rules: &[Arc<Rule>]) -> Arc<[usize]> {
+    let mut positions: Vec<_> = (0..rules.len()).collect();
+    positions.sort_by_key(|&position| &rules[position].name);
+    positions.into()
+}
+
 impl Domain {
+    /// The rule of this name.
+    #[must_use]
+    pub fn rule(&self, name: &str) -> Option<&Arc<Rule>> {
+        let (positions, rule) = (&self.options.by_name, |&position: &usize| self.rules.get(position));
+        let found =
+            positions.partition_point(|position| rule(position).is_some_and(|rule| *rule.name < *name));
+        // `rules` is public, and may have been changed since it was parsed.
+        positions.get(found).and_then(rule).into_iter().chain(&self.rules).find(|rule| *rule.name == *name)
+    }
+
     /// Whether the rules come from an envoyproxy/ratelimit file, whose descriptors are counted independently.
     #[must_use]
     pub const fn is_ratelimit(&self) -> bool {

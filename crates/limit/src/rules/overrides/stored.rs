@@ -85,7 +85,7 @@ impl StoredOverride {
     }
 
     fn rule_in<'d>(&self, domain: &'d Domain) -> Option<&'d Rule> {
-        domain.rules.iter().find(|rule| *rule.name == *self.rule).map(|rule| &**rule)
+        domain.rule(&self.rule).map(|rule| &**rule)
     }
 
     /// A test of whether another override is for its counter, in any spelling.

@@ -15,7 +15,7 @@ use crate::rules::fields::{
     BOOL, Fields, expect_list, expect_one_of, expect_text, expect_whole_number, is_domain_name,
 };
 use crate::rules::limit_fields::{is_unlimited, unlimited, window};
-use crate::rules::options::Lookup;
+use crate::rules::options::{Lookup, positions_by_name};
 use crate::rules::rule::{FAILURE_MODES, FailureMode};
 use crate::rules::yaml::{Entry, Node, Value};
 use crate::rules::{
@@ -126,6 +126,7 @@ pub(in crate::rules) fn read(
         let name = rule_name(&leaf, &mut taken);
         domain.rules.push(Arc::new(rule(leaf, &name, &domain, mode.unwrap_or_default())));
     }
+    domain.options.by_name = positions_by_name(&domain.rules);
     Some(domain)
 }
 
