@@ -31,6 +31,7 @@ use crate::reserves::ReserveDemand;
 use crate::upstream::outlasts_deadline;
 use crate::{Clock, Counts, LeaseError, Upstream, UpstreamRequest};
 
+pub(crate) use decision::cached_retry_time;
 use heat::HotKeyDetector;
 use rule_changes::RulesSeen;
 
@@ -40,7 +41,7 @@ pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// How a [`LeaseAuthority`] behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthoritySettings {
-    /// The timeout for requests without a deadline.
+    /// The timeout for requests without a deadline, after which a rule's `on_unavailable` decides.
     pub patience: Duration,
     /// Lease sizes, lifetimes and bounds.
     pub wallet: WalletSettings,

@@ -2,14 +2,13 @@
 //!
 //! Invariant: leased tokens are returned by [`Client::close`], or expire with their leases.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_decide::{
     Active, CheckError, CheckOptions, Decider, Engine, Host, Readiness, Reservation, Reserved, ResetTarget,
-    RetryWindow, RuleHistory, RuleUsage, Settlement, Usage, bounds, top_keys,
+    RetryWindow, RuleHistory, RuleUsage, Settlement, SettlementAttempt, Usage, bounds, top_keys,
 };
 use leasehold_identity::Credentials;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
@@ -98,6 +97,8 @@ impl<U: Upstream> Clone for Client<U> {
 impl Client {
     /// Connects to a node and waits for its rules. From then on the client answers checks even if no node is reachable.
     ///
+    /// The connection's tasks run on the current runtime. Once that has stopped, checks fail as overloaded.
+    ///
     /// # Errors
     /// There is no address, or no rules arrived in time.
     pub async fn connect(config: Config) -> Result<Self, ConnectError> {
@@ -155,6 +156,8 @@ impl<U: Upstream> Client<U> {
 
     /// Charges `cost` tokens to every limit of `domain` that matches the attributes.
     ///
+    /// Under a shaper, wait for [`shaper_turn`](crate::shaper_turn) before you act on an admission.
+    ///
     /// # Errors
     /// The request is malformed, or the client is overloaded. Exceeding a limit is not an error.
     pub async fn check<V: AsRef<[u8]> + Sync>(
@@ -196,7 +199,7 @@ impl<U: Upstream> Client<U> {
     }
 
     /// Charges an estimate, and takes a slot of each concurrency rule. See [`SlotGuard`](crate::SlotGuard).
-    /// Dropping the future cancels the reservation.
+    /// Dropping the future cancels the reservation. As [`Self::check`], it does not wait for a shaper's turn.
     ///
     /// # Errors
     /// The request is malformed, or the client is overloaded.
@@ -309,8 +312,8 @@ impl<U: Upstream> Decider for Client<U> {
         self.inner.engine.settle(reservation, settlement, budget)
     }
 
-    fn spawn_settlement(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        self.inner.engine.spawn_settlement(task);
+    fn spawn_settlement(&self, attempt: SettlementAttempt) {
+        self.inner.engine.spawn_settlement(attempt);
     }
 
     fn renew<'a>(
@@ -368,7 +371,9 @@ async fn follow_rules<U: Upstream>(
 ) {
     while rules.changed().await.is_ok() {
         let known = rules.borrow_and_update().clone();
-        known.into_iter().for_each(|known| activate(&engine, &known));
+        let Some(known) = known else { continue };
+        // It visits every rule and every leased key, which would hold up the application's tasks.
+        leasehold_task::run_blocking(&engine, move |engine| activate(engine, &known)).await;
     }
 }
 

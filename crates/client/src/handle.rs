@@ -10,10 +10,12 @@ use arc_swap::ArcSwap;
 use leasehold_decide::top_keys::KeySample;
 use leasehold_decide::{CheckError, Host, LeaseSettings, bounds};
 use leasehold_lease::CellHandle;
+use leasehold_limit::Limit;
 use leasehold_limit::check::{Answer, Attribute};
 use leasehold_limit::rules::{Rule, Scope};
 use leasehold_model::{Key, Nanos};
 
+use crate::authority::cached_retry_time;
 use crate::holder::Spent;
 use crate::wait::await_turn;
 use crate::{Client, KeySamples, Upstream};
@@ -43,14 +45,15 @@ pub enum LocalDecision {
     Unknown,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Resolved {
     rules_generation: u64,
     /// The matching rule, if there is exactly one.
     rule: Option<Arc<Rule>>,
     /// The key shown to operators for a global limit, which is the same in all regions.
     global_key: Option<Key>,
-    counter: Option<Key>,
+    /// The counter, and the limit that its owner enforces.
+    counter: Option<(Key, Arc<Limit>)>,
     cell: Option<CellHandle>,
 }
 
@@ -80,10 +83,8 @@ impl<U: Upstream> Handle<U> {
     #[must_use]
     pub fn spend(&self, cost: u64) -> LocalDecision {
         let resolved = self.resolved.load();
-        if resolved.rules_generation == self.client.active_rules().generation()
-            && let (Some(key), Some(cell)) = (resolved.counter, &resolved.cell)
-        {
-            match local_decision(self.client.authority().spend(key, cell.cell(), cost)) {
+        if resolved.rules_generation == self.client.active_rules().generation() {
+            match self.spend_from(&resolved, cost) {
                 LocalDecision::Unknown => {}
                 decision @ (LocalDecision::Allowed { .. } | LocalDecision::Denied { .. }) => {
                     if cost > 0
@@ -122,12 +123,27 @@ impl<U: Upstream> Handle<U> {
         self.client.check_attributes(&self.domain, borrowed(&self.attributes), cost).await
     }
 
+    #[inline]
+    fn spend_from(&self, resolved: &Resolved, cost: u64) -> LocalDecision {
+        let (Some((key, limit)), Some(cell)) = (&resolved.counter, &resolved.cell) else {
+            return LocalDecision::Unknown;
+        };
+        match self.client.authority().spend(*key, cell.cell(), cost) {
+            Spent::Taken { left, .. } => LocalDecision::Allowed { left },
+            Spent::Denied(denial) if cost <= limit.cap() => {
+                LocalDecision::Denied { retry_after: cached_retry_time(limit, cost, denial) }
+            }
+            // A cost above the capacity has no retry time.
+            Spent::Denied(_) | Spent::Miss => LocalDecision::Unknown,
+        }
+    }
+
     /// Slow path for a missing, stale or empty cell: the key may have a new cell by now.
     #[cold]
     fn look_up(&self, previous: &Resolved, cost: u64) -> LocalDecision {
         let rules_generation = self.client.active_rules().generation();
         let next = if previous.rules_generation == rules_generation {
-            let Some(key) = previous.counter else { return LocalDecision::Unknown };
+            let Some((key, _)) = previous.counter else { return LocalDecision::Unknown };
             let cell = self.client.authority().cell(key);
             let same = match (&cell, &previous.cell) {
                 (Some(cell), Some(previous)) => cell.is_same(previous),
@@ -137,14 +153,11 @@ impl<U: Upstream> Handle<U> {
             if same {
                 return LocalDecision::Unknown;
             }
-            Resolved { cell, rule: previous.rule.clone(), ..*previous }
+            Resolved { cell, ..previous.clone() }
         } else {
             resolve(&self.client, &self.domain, &self.attributes)
         };
-        let spent = match (next.counter, &next.cell) {
-            (Some(key), Some(cell)) => local_decision(self.client.authority().spend(key, cell.cell(), cost)),
-            _ => LocalDecision::Unknown,
-        };
+        let spent = self.spend_from(&next, cost);
         self.resolved.store(Arc::new(next));
         spent
     }
@@ -153,7 +166,8 @@ impl<U: Upstream> Handle<U> {
 /// Records a sampled request for the top-keys list.
 #[cold]
 fn record_sample(keys: &KeySamples, resolved: &Resolved, decision: LocalDecision) {
-    let (Some(rule), Some(key)) = (&resolved.rule, resolved.global_key.or(resolved.counter)) else { return };
+    let key = resolved.global_key.or_else(|| Some(resolved.counter.as_ref()?.0));
+    let (Some(rule), Some(key)) = (&resolved.rule, key) else { return };
     let (domain, rule) = (Arc::clone(&rule.domain), Arc::clone(&rule.name));
     keys.note(KeySample {
         domain,
@@ -162,14 +176,6 @@ fn record_sample(keys: &KeySamples, resolved: &Resolved, decision: LocalDecision
         drawn: 1,
         refused: matches!(decision, LocalDecision::Denied { .. }).into(),
     });
-}
-
-const fn local_decision(spent: Spent) -> LocalDecision {
-    match spent {
-        Spent::Taken { left, .. } => LocalDecision::Allowed { left },
-        Spent::Denied(denial) => LocalDecision::Denied { retry_after: denial.retry_after },
-        Spent::Miss => LocalDecision::Unknown,
-    }
 }
 
 /// Finds the counter for these attributes, if exactly one matches and it can be leased.
@@ -188,9 +194,9 @@ fn resolve<U: Upstream>(client: &Client<U>, domain: &str, attributes: &[(String,
         };
         rule = Some(Arc::clone(&only.rule));
         global_key = only.key.filter(|_| only.rule.scope == Scope::Global);
-        active.counter(only).filter(leasable)
+        Some((active.counter(only).filter(leasable)?, Arc::clone(only.owner())))
     });
-    let cell = counter.and_then(|key| client.authority().cell(key));
+    let cell = counter.as_ref().and_then(|&(key, _)| client.authority().cell(key));
     Resolved { rules_generation, rule, global_key, counter, cell }
 }
 

@@ -33,7 +33,8 @@ pub use leasehold_decide::top_keys::KeySample;
 // `Usage` selects a report or a refund. A `CallerLimit` is a rate and burst that is sent with the check.
 pub use leasehold_decide::{
     Authority, CallerLimit, CheckError, CheckOptions, Decider, Hits, LeaseSettings, Proposal, ProposalReply,
-    ProposeError, Readiness, Region, Reservation, Reserved, ResetTarget, RuleUsage, Settlement, Usage,
+    ProposeError, Readiness, Region, Reservation, Reserved, ResetTarget, RuleUsage, Settlement,
+    SettlementAttempt, Usage, shaper_turn,
 };
 pub use leasehold_identity::{Credentials, Pem, PemError};
 pub use leasehold_lease::recall::Notice;

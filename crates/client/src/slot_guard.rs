@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use leasehold_decide::{Decider, Reservation, Settlement};
 use tokio::runtime::Handle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Renewals per slot lifetime, so that a slot survives one failed renewal.
+/// Renewals per slot lifetime, which leaves time to repeat one that gets no answer.
 const RENEWALS_PER_TTL: u64 = 3;
-/// After this many failed releases, a second apart, the slots are left to expire.
-const RELEASE_ATTEMPTS: u32 = 3;
+/// A failed renewal is repeated after a quarter of the usual interval, or after this long.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Renews a reservation's slots. When its last clone is dropped, it settles the reservation at its estimate, unless that was settled before.
 ///
@@ -58,25 +58,31 @@ impl fmt::Debug for SlotGuard {
 impl<D: Decider> Drop for Held<D> {
     fn drop(&mut self) {
         let (reserved, _in_runtime) = (Arc::clone(&self.reserved), self.runtime.enter());
-        self.reserved.0.spawn_settlement(Box::pin(async move { release(&reserved.0, &reserved.1).await }));
-    }
-}
-
-async fn release(decider: &impl Decider, reservation: &Reservation) {
-    for _ in 0..RELEASE_ATTEMPTS {
-        if decider.settle(reservation, Settlement::default(), None).await.is_ok() {
-            break;
-        }
-        sleep(Duration::from_secs(1)).await;
+        self.reserved.0.spawn_settlement(Box::new(move || {
+            let reserved = Arc::clone(&reserved);
+            Box::pin(async move { reserved.0.settle(&reserved.1, Settlement::default(), None).await })
+        }));
     }
 }
 
 async fn renew(decider: &impl Decider, reservation: &Reservation) {
     let Some(ttl) = reservation.slot_ttl() else { return };
+    let interval = Duration::from_nanos(ttl.0 / RENEWALS_PER_TTL);
+    let (mut due, mut has_lost_slot) = (Instant::now() + interval, false);
     loop {
-        sleep(Duration::from_nanos(ttl.0 / RENEWALS_PER_TTL)).await;
+        sleep_until(due).await;
+        let sent = Instant::now();
+        let Ok(Ok(is_held)) = timeout(interval, decider.renew(reservation, None)).await else {
+            due = sent + (interval / 4).min(RETRY_PAUSE_MAX);
+            continue;
+        };
         // If one slot is lost, the others are still needed.
-        let renewed = decider.renew(reservation, None).await;
-        tracing::trace!(?renewed, "renewed concurrency slots");
+        due = sent + interval;
+        if !is_held && !std::mem::replace(&mut has_lost_slot, true) {
+            tracing::warn!(
+                domain = reservation.domain(),
+                "slot lost: it expired, or was settled, while in use"
+            );
+        }
     }
 }

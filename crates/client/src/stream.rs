@@ -54,7 +54,7 @@ pub use status::{Counts, Peer};
 /// Notices buffered for the holder: one full message. On overflow the oldest are dropped.
 const NOTICES_MAX: usize = 4 << 10;
 const FULL: &str = "too many requests are waiting for the node";
-const CLOSED: &str = "the connection to the node was closed";
+const CLOSED: &str = "the connection to the node was closed, or its runtime has stopped";
 
 /// Configuration of a [`NodeStream`].
 #[derive(Clone, Debug)]
@@ -142,7 +142,8 @@ impl NodeStream {
             stop: stop.clone(),
             task: Mutex::new(None),
         });
-        let running = Arc::clone(&shared);
+        // The task is dropped if its runtime stops, and callers on other runtimes must not wait for it.
+        let running = scopeguard::guard(Arc::clone(&shared), |shared| shared.end());
         *shared.task.lock() = Some(tokio::spawn(async move {
             let stop = running.stop.clone();
             // Answers that have arrived are read before their requests expire. A flood of them can use up the task's budget.
@@ -153,7 +154,6 @@ impl NodeStream {
                 () = connection::run(&running) => {}
                 () = tokio::task::unconstrained(running.expire()) => {}
             }
-            running.end();
         }));
         Self { shared, _stop: Arc::new(stop.drop_guard()) }
     }
@@ -389,7 +389,8 @@ impl Upstream for NodeStream {
     }
 
     fn away(&self) -> Option<UpstreamUnavailable> {
-        self.shared.status.away(Instant::now())
+        // A stopped stream never returns, so it is an error and no outage.
+        self.shared.status.away(Instant::now()).filter(|_| !self.shared.stop.is_cancelled())
     }
 
     fn retry_window(&self) -> RetryWindow {

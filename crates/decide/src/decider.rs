@@ -1,13 +1,15 @@
 //! The [`Decider`] trait, which the APIs call, and the errors of a check.
 
 use std::future::Future;
-use std::pin::Pin;
 use std::time::Duration;
 
 use leasehold_limit::check::{Answer, Attribute, Request};
 use leasehold_model::{Nanos, RequestId};
+use tokio_util::task::TaskTracker;
 
-use crate::{CheckOptions, Reservation, Reserved, RuleUsage, Settlement, bounds};
+use crate::{
+    CheckOptions, Reservation, Reserved, RuleUsage, Settlement, SettlementAttempt, bounds, settlement_retry,
+};
 
 /// Decides requests.
 pub trait Decider: Send + Sync + 'static {
@@ -61,9 +63,10 @@ pub trait Decider: Send + Sync + 'static {
         async { Err(only_plain_checks_error()) }
     }
 
-    /// Spawns a task that settles a reservation on behalf of a destructor. A client that closes waits for it.
-    fn spawn_settlement(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        tokio::spawn(task);
+    /// Spawns a task that settles a reservation on behalf of a destructor, and retries for up to 30 s. A client that
+    /// closes waits for it.
+    fn spawn_settlement(&self, attempt: SettlementAttempt) {
+        settlement_retry::spawn(&TaskTracker::new(), attempt);
     }
 
     /// Restarts the expiry of a reservation's slots. Returns `false` if one is lost.

@@ -13,7 +13,6 @@ mod reserve;
 mod retry;
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::pin::Pin;
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
@@ -36,7 +35,8 @@ use crate::region::{self, key_in_rule_scope};
 use crate::shaping::DelayedAnswers;
 use crate::{
     Active, Authority, CheckError, CheckOptions, Decider, Host, Proposal, ProposalReply, Readiness, Region,
-    Reservation, Reserved, ResetTarget, RuleUsage, Settlement, Usage, bounds,
+    Reservation, Reserved, ResetTarget, RuleUsage, Settlement, SettlementAttempt, Usage, bounds,
+    settlement_retry,
 };
 
 /// Retries of a request whose counters were evicted between the peek and the charge. Only unused counters are evicted, so a
@@ -141,8 +141,8 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
         self.close_reservation(reservation, settlement, budget)
     }
 
-    fn spawn_settlement(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        self.settlements.spawn(task);
+    fn spawn_settlement(&self, attempt: SettlementAttempt) {
+        settlement_retry::spawn(&self.settlements, attempt);
     }
 
     fn renew<'a>(
@@ -469,7 +469,7 @@ fn require_domain<'a>(book: &'a RuleBook, domain: &str) -> Result<&'a Domain, Ch
 }
 
 fn require_rule<'a>(book: &'a RuleBook, domain: &str, name: &str) -> Result<&'a Arc<Rule>, CheckError> {
-    let rule = require_domain(book, domain)?.rules.iter().find(|rule| *rule.name == *name);
+    let rule = require_domain(book, domain)?.rule(name);
     rule.ok_or_else(|| bounds::invalid("rule", "the domain has no rule of this name"))
 }
 

@@ -22,6 +22,7 @@ mod renamed;
 mod reservation;
 mod retry_table;
 mod retry_window;
+mod settlement_retry;
 mod shaping;
 pub mod sketch;
 pub mod top_keys;
@@ -40,6 +41,7 @@ pub use quotas::{CallerLimit, Reserved, RuleUsage, Settlement};
 pub use region::Region;
 pub use reservation::Reservation;
 pub use retry_window::RetryWindow;
+pub use settlement_retry::SettlementAttempt;
 pub use shaping::turn as shaper_turn;
 pub use top_keys::TopKeys;
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use leasehold_decide::{CheckOptions, Reservation, Reserved, RuleUsage, Settlement};
+use leasehold_decide::{CheckOptions, Reservation, Reserved, RuleUsage, Settlement, SettlementAttempt};
 use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::RuleError;
 use leasehold_model::{RequestId, RulesVersion, ShardId};
@@ -97,7 +97,7 @@ erase! {
     Decider as DynDecider: Send for AnyDecider, AnyAdmin;
     {
         fn knows_domain(domain: &str) -> bool;
-        fn spawn_settlement(task: BoxFuture<'static, ()>) -> ();
+        fn spawn_settlement(attempt: SettlementAttempt) -> ();
         fn request_id(domain: &str, text: &str) -> RequestId;
         fn readiness() -> Readiness;
     }

@@ -30,19 +30,24 @@ pub(super) fn lease_admission(
     (admission(limit, cost, left.saturating_add(estimate.beside), estimate.reset_after), Source::Lease)
 }
 
-/// A cached denial, for a request of `cost` units. Where [`wait_after_first_token`] is unknown its retry time assumes that
-/// the usage was steady.
-pub(super) fn cached_denial(limit: &Limit, cost: u64, denial: Denial) -> Decision {
+/// The retry time of a cached denial for `cost` units. Where [`wait_after_first_token`] is unknown, it assumes that the usage
+/// was steady.
+pub(crate) fn cached_retry_time(limit: &Limit, cost: u64, denial: Denial) -> Nanos {
     let Denial { retry_after: next_unit_after, reset_after } = denial;
     let if_steady =
         || limit.refill_time(cost - 1).min(Nanos(reset_after.0.saturating_sub(next_unit_after.0)));
     let for_the_rest = wait_after_first_token(limit, cost).unwrap_or_else(if_steady);
-    let retry_after = Nanos(next_unit_after.0.saturating_add(for_the_rest.0));
+    Nanos(next_unit_after.0.saturating_add(for_the_rest.0))
+}
+
+/// A cached denial, for a request of `cost` units.
+pub(super) fn cached_denial(limit: &Limit, cost: u64, denial: Denial) -> Decision {
+    let Denial { retry_after: next_unit_after, reset_after } = denial;
     Decision {
         allowed: false,
         granted: 0,
         remaining: 0,
-        retry_after: Some(RetryAfter::In(retry_after)),
+        retry_after: Some(RetryAfter::In(cached_retry_time(limit, cost, denial))),
         reset_after,
         next_unit_after,
         wait: None,

@@ -511,6 +511,25 @@ async fn closing_finishes_pending_requests_and_rejects_new_ones() {
 }
 
 #[tokio::test]
+async fn requests_fail_once_the_streams_runtime_has_stopped() {
+    let mut node = ScriptedNode::start().await;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let stream = {
+        let _entered = runtime.enter();
+        connect_to(&[&node])
+    };
+    let (mut server, _) = node.accept_with_in_flight_max(8).await;
+    let sent = stream.propose(reset(1), Instant::now() + TIMEOUT * 2);
+    let stop = async {
+        server.receive_asks().await;
+        runtime.shutdown_background();
+    };
+    assert_eq!(with_timeout(async { tokio::join!(sent, stop) }).await.0, Err(ProposeError::Unreachable));
+    let later = with_timeout(stream.propose(reset(1), Instant::now() + TIMEOUT * 2)).await;
+    assert_eq!((later, stream.away()), (Err(ProposeError::Overloaded(CLOSED)), None));
+}
+
+#[tokio::test]
 async fn a_node_is_reached_over_a_unix_socket() {
     let folder = std::env::temp_dir().join(format!("leasehold-{}", rand::random::<u64>()));
     std::fs::create_dir(&folder).unwrap();

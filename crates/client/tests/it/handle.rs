@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_client::LocalDecision;
+use leasehold_client::{LocalDecision, Nanos};
 
 use crate::owner::Faults;
 use crate::support::{World, allowed};
@@ -21,6 +21,9 @@ async fn a_handle_spends_the_same_units_as_checks_do() {
     }
     assert_eq!(admitted, 1000);
     assert!(matches!(handle.spend(1), LocalDecision::Denied { .. }));
+    let LocalDecision::Denied { retry_after } = handle.spend(501) else { panic!("the denial is cached") };
+    assert!(retry_after >= Nanos::from_secs(8_760 * 3_600 / 2), "{retry_after:?}");
+    assert_eq!(handle.spend(1_001), LocalDecision::Unknown);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,8 +4,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use http::{Request, Response};
-use leasehold_client::SlotGuard;
 use leasehold_client::layer::{Attributes, RateLimitLayer};
+use leasehold_client::{AuthoritySettings, SlotGuard};
+use tokio::time::{Instant, sleep, timeout};
 use tower::{ServiceBuilder, ServiceExt, service_fn};
 
 use crate::owner::Faults;
@@ -106,7 +107,7 @@ async fn a_request_waits_for_its_turn_before_it_is_served() {
     let world = World::new(rules, Faults::default());
     let client = world.client(1);
     call(&client, &[("user", "a")]).await;
-    let started = tokio::time::Instant::now();
+    let started = Instant::now();
     assert_eq!(call(&client, &[("user", "a")]).await.status(), 200);
     assert!(started.elapsed() >= Duration::from_millis(100));
 }
@@ -120,11 +121,11 @@ async fn a_slot_is_held_until_its_request_is_cancelled() {
     });
     let endless = service_fn(|_: Request<()>| std::future::pending::<Result<Response<String>, Infallible>>());
     let running = tokio::spawn(ServiceBuilder::new().layer(layer).service(endless).oneshot(Request::new(())));
-    tokio::time::sleep(Duration::from_secs(100)).await;
+    sleep(Duration::from_secs(100)).await;
     assert_eq!(call(&client, &[("user", "a")]).await.status(), 429);
     running.abort();
     for _ in 0..2 {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        sleep(Duration::from_secs(1)).await;
         assert_eq!(call(&client, &[("user", "a")]).await.status(), 200);
     }
 }
@@ -135,14 +136,14 @@ async fn a_request_that_is_cancelled_at_any_moment_leaves_no_slot_or_estimate() 
     for millis in [0, 5, 15, 25, 40, 60] {
         let world = World::new(rules, Faults { delay: Duration::from_millis(10), ..Faults::default() });
         let (client, user, patience) = (world.client(1), [("user", "a")], Duration::from_millis(millis));
-        if let Ok(reserved) = tokio::time::timeout(patience, client.reserve("api", &user, 700)).await {
+        if let Ok(reserved) = timeout(patience, client.reserve("api", &user, 700)).await {
             let reservation = reserved.expect("an answer").reservation.expect("it fits");
             client.settle(&reservation, 0).await.expect("an answer");
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
         assert_eq!((world.left("one", &user), world.left("tokens", &user)), (1, 1000), "{millis} ms");
-        let _ = tokio::time::timeout(patience, call(&client, &user)).await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        let _ = timeout(patience, call(&client, &user)).await;
+        sleep(Duration::from_millis(50)).await;
         assert_eq!(world.left("one", &user), 1, "{millis} ms");
     }
 }
@@ -153,8 +154,8 @@ async fn a_cancelled_reservation_credits_no_shadow_rule_that_refused_it() {
     let world = World::new(rules, Faults { delay: Duration::from_millis(10), ..Faults::default() });
     let (client, user) = (world.client(1), [("user", "a")]);
     client.check("api", &user, 30).await.expect("an answer");
-    assert!(tokio::time::timeout(Duration::from_millis(15), client.reserve("api", &user, 20)).await.is_err());
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert!(timeout(Duration::from_millis(15), client.reserve("api", &user, 20)).await.is_err());
+    sleep(Duration::from_secs(3)).await;
     assert_eq!(world.left("trial", &user), 5);
 }
 
@@ -174,7 +175,7 @@ async fn stacked_layers_keep_each_others_headers_and_slots() {
     });
     let service = ServiceBuilder::new().layer(layer("ip")).layer(layer("user")).service(keeps_guard);
     let left = async || {
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        sleep(Duration::from_millis(10)).await;
         (world.left("outer", &[("ip", "a")]), world.left("inner", &[("user", "a")]))
     };
     let served = service.clone().oneshot(Request::new(())).await.expect("a response");
@@ -185,4 +186,59 @@ async fn stacked_layers_keep_each_others_headers_and_slots() {
     assert_eq!(left().await, (1, 0));
     drop(served);
     assert_eq!(left().await, (2, 1));
+}
+
+async fn hold_slot(client: &TestClient) -> SlotGuard {
+    let reserved = client.reserve("api", &[("user", "a")], 1).await.expect("an answer");
+    SlotGuard::new(client.clone(), reserved.reservation.expect("a slot"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_that_is_released_in_an_outage_is_free_after_it() {
+    let world =
+        World::new("  - { name: one, per: [user], concurrency: 1, reservation_ttl: 1h }", Faults::default());
+    let slot = hold_slot(&world.client(1)).await;
+    world.owner.set(|faults| faults.away = true);
+    drop(slot);
+    sleep(Duration::from_secs(25)).await;
+    world.owner.set(|faults| faults.away = false);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(world.left("one", &[("user", "a")]), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reservation_that_is_cancelled_in_an_outage_is_credited_after_it() {
+    let rules = "  - { name: tokens, per: [user], limit: 1000/8760h, reservation_ttl: 1h }";
+    let world = World::new(rules, Faults { delay: Duration::from_millis(10), ..Faults::default() });
+    let (client, user) = (world.client(1), [("user", "a")]);
+    assert!(timeout(Duration::from_millis(15), client.reserve("api", &user, 700)).await.is_err());
+    world.owner.set(|faults| faults.away = true);
+    sleep(Duration::from_secs(25)).await;
+    assert_eq!(world.left("tokens", &user), 300);
+    world.owner.set(|faults| faults.away = false);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(world.left("tokens", &user), 1_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_survives_an_outage_that_ends_before_its_expiry() {
+    for (ttl_ms, from_ms, for_ms) in [(1_000, 300, 100), (2_000, 600, 100), (30_000, 9_900, 18_000)] {
+        let rules = format!("  - {{ name: one, per: [user], concurrency: 1, reservation_ttl: {ttl_ms}ms }}");
+        let world = World::new(&rules, Faults::default());
+        let _slot = hold_slot(&world.client(1)).await;
+        for (millis, is_silent_next) in [(from_ms, true), (for_ms, false), (ttl_ms, false)] {
+            sleep(Duration::from_millis(millis)).await;
+            world.owner.set(|faults| faults.silent = is_silent_next);
+        }
+        assert_eq!(world.left("one", &[("user", "a")]), 0, "{ttl_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_without_a_slot_is_refused_within_the_clients_timeout() {
+    let world = World::new("  - { name: one, per: [user], concurrency: 1 }", Faults::default());
+    let patience = Duration::from_millis(20);
+    let client = world.client_with(1, AuthoritySettings { patience, ..AuthoritySettings::default() });
+    let _slot = hold_slot(&client).await;
+    assert_eq!(timeout(patience, call(&client, &[("user", "a")])).await.expect("in time").status(), 429);
 }

@@ -33,9 +33,16 @@ impl World {
     }
 
     pub(crate) fn client(&self, edge: u128) -> TestClient {
-        let clock = Arc::new(self.owner.clock);
-        let rules = self.rules.subscribe();
-        Client::over(Edge::new(&self.owner, edge), rules, clock, AuthoritySettings::default())
+        self.client_with(edge, AuthoritySettings::default())
+    }
+
+    pub(crate) fn client_with(&self, edge: u128, settings: AuthoritySettings) -> TestClient {
+        Client::over(
+            Edge::new(&self.owner, edge),
+            self.rules.subscribe(),
+            Arc::new(self.owner.clock),
+            settings,
+        )
     }
 
     pub(crate) fn book(&self) -> Arc<RuleBook> {

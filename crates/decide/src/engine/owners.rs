@@ -8,14 +8,24 @@ use leasehold_limit::rules::Scope;
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
+use tokio_util::task::TaskTracker;
 
 use super::quotas::needs_upgrade;
 use super::{Engine, overloaded};
 use crate::deadline::{CallResult, Deadline};
-use crate::{Authority, CheckError, Host, LeaseSettings, Proposal};
+use crate::{Authority, CheckError, Host, LeaseSettings, Proposal, settlement_retry};
 
 /// The demand's index of its limit is set when it is sent.
 pub(super) type OwnerDemand = (Demand, LimitSpec, Scope);
+
+/// What [`Engine::apply_again`] does if an owner is unavailable.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum IfUnavailable {
+    /// The reservation's holder can retry.
+    Continue,
+    /// Nobody else knows of the reservation.
+    Retry,
+}
 
 /// The owners' decisions. No failure mode applies, so an unreachable owner is an error.
 pub(super) async fn call_owners(
@@ -66,9 +76,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
         demands: Vec<OwnerDemand>,
         were_open: &[bool],
         pauses: Vec<Duration>,
+        if_unavailable: IfUnavailable,
     ) -> JoinHandle<Vec<bool>> {
         let (authority, mut were_open) = (Arc::clone(&self.authority), were_open.to_vec());
         were_open.resize(demands.len(), false);
+        let running = TaskTracker::clone(&self.settlements);
         self.settlements.spawn(async move {
             for pause in pauses {
                 let missed = demands.iter().cloned().zip(&mut were_open).filter(|(_, was_open)| !**was_open);
@@ -79,9 +91,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 if !pause.is_zero() {
                     sleep(pause).await;
                 }
-                let deadline = Deadline::within(Instant::now(), authority.patience());
-                let now_open = apply(&*authority, &missed, deadline).await.unwrap_or_default();
-                for (result, is_open) in results.into_iter().zip(now_open) {
+                let attempt =
+                    || apply(&*authority, &missed, Deadline::within(Instant::now(), authority.patience()));
+                let now_open = match if_unavailable {
+                    IfUnavailable::Continue => attempt().await.ok(),
+                    IfUnavailable::Retry => settlement_retry::retry(&running, attempt).await,
+                };
+                for (result, is_open) in results.into_iter().zip(now_open.unwrap_or_default()) {
                     *result = is_open;
                 }
             }

@@ -13,7 +13,7 @@ use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
 use tokio::time::{Instant, timeout};
 
-use super::owners::{OwnerDemand, apply, call_owners};
+use super::owners::{IfUnavailable, OwnerDemand, apply, call_owners};
 use super::{Engine, require_domain, require_rule};
 use crate::plan::{CallerLimits, KEEP_STORED_LIMIT, unblocked};
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
@@ -121,7 +121,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             && self.host.replaced().iter().any(|recent| recent.region != active.region)
         {
             let pauses = MIGRATION_PAUSES_SECS.map(Duration::from_secs).into();
-            self.apply_again(demands.clone(), were_open, pauses);
+            self.apply_again(demands.clone(), were_open, pauses, IfUnavailable::Continue);
         }
         if were_open.as_ref().is_ok_and(|were_open| !were_open.contains(&false))
             || !reservation.parts.iter().any(|part| part.is_late)
@@ -129,7 +129,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return were_open;
         }
         // The attempt may have overtaken the reservation.
-        let again = self.apply_again(demands, were_open.as_deref().unwrap_or_default(), vec![GRACE]);
+        let so_far = were_open.as_deref().unwrap_or_default();
+        let again = self.apply_again(demands, so_far, vec![GRACE], IfUnavailable::Continue);
         let (were_open, left) = (were_open?, deadline.left(Instant::now()));
         if left > GRACE
             && let Ok(Ok(by_now)) = timeout(left, again).await

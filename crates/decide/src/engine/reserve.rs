@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 use super::Engine;
+use super::owners::IfUnavailable;
 use super::quotas::demands_for;
 use crate::deadline::Deadline;
 use crate::plan::Plan;
@@ -83,15 +84,16 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
         let lacks_slot =
             first.verdict == Verdict::OverLimit && first.violated().all(|one| one.rule.is_concurrency());
         let elapsed_at_retry = started.elapsed() + RELEASE_WAIT;
+        let budget = options.budget.or_else(|| self.engine.authority.patience());
         let tries_again = lacks_slot
             && options.reserves_only_slots
             && self.request.request_id.is_none()
-            && options.budget.is_none_or(|budget| budget > 4 * elapsed_at_retry);
+            && budget.is_none_or(|budget| budget > 4 * elapsed_at_retry);
         if !tries_again {
             return Ok(first);
         }
         sleep(RELEASE_WAIT).await;
-        options.budget = options.budget.map(|budget| budget - elapsed_at_retry);
+        options.budget = budget.map(|budget| budget - elapsed_at_retry);
         let Ok(second) = self.attempt(options).await else { return Ok(first) };
         if second.matched().any(|one| one.degraded() && !one.rule.shadow) {
             self.cancel_if_late(&second);
@@ -135,7 +137,7 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
         // An attempt may overtake the reservation until that is past its deadline.
         let in_flight = self.deadline.0.map(|_| self.deadline.left(Instant::now()).min(IN_FLIGHT_MAX));
         let pauses = [Duration::ZERO, GRACE].into_iter().chain(in_flight.filter(|left| !left.is_zero()));
-        self.engine.apply_again(demands, &[], pauses.collect());
+        self.engine.apply_again(demands, &[], pauses.collect(), IfUnavailable::Retry);
     }
 
     fn plan(&self) -> Result<Plan, CheckError> {
