@@ -91,25 +91,27 @@ impl<V: Clone> Sketch<V> {
     /// Merges two sketches into up to twice as many entries, with the same error bounds.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Vec<Entry<V>> {
-        let mut both: Vec<_> = self.entries.iter().map(|entry| plus(entry, other)).collect();
+        let mut both: Vec<_> = self.entries.iter().map(other.adder()).collect();
         let ours = |entry: &&Entry<V>| self.entries.iter().any(|held| held.key == entry.key);
-        both.extend(other.entries.iter().filter(|entry| !ours(entry)).map(|entry| plus(entry, self)));
+        both.extend(other.entries.iter().filter(|entry| !ours(entry)).map(self.adder()));
         both
     }
-}
 
-/// Adds another sketch's estimate for the same key to an entry.
-fn plus<V: Clone>(entry: &Entry<V>, other: &Sketch<V>) -> Entry<V> {
-    let unlisted = other.unlisted_max();
-    let (count, error, refused) = match other.entries.iter().find(|held| held.key == entry.key) {
-        Some(held) => (held.count, held.error, held.refused),
-        None => (unlisted, unlisted, 0),
-    };
-    Entry {
-        count: entry.count + count,
-        error: entry.error + error,
-        refused: entry.refused + refused,
-        ..entry.clone()
+    /// A function that adds this sketch's estimate for the same key to another's entry.
+    fn adder(&self) -> impl Fn(&Entry<V>) -> Entry<V> {
+        let unlisted = self.unlisted_max();
+        move |entry| {
+            let (count, error, refused) = match self.entries.iter().find(|held| held.key == entry.key) {
+                Some(held) => (held.count, held.error, held.refused),
+                None => (unlisted, unlisted, 0),
+            };
+            Entry {
+                count: entry.count + count,
+                error: entry.error + error,
+                refused: entry.refused + refused,
+                ..entry.clone()
+            }
+        }
     }
 }
 

@@ -90,7 +90,7 @@ struct Recent {
     rules: BTreeMap<(Arc<str>, Arc<str>), Windows>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Windows {
     now: Sketch<Values>,
     before: Sketch<Values>,
@@ -142,18 +142,22 @@ impl TopKeys {
     }
 
     /// Returns up to `count_max` top keys, optionally of one domain, and the length of time that they cover.
+    ///
+    /// With hundreds of busy rules this takes tens of milliseconds, so call it on a blocking thread.
     #[must_use]
     pub fn read(&self, now: BootTime, domain: Option<&str>, count_max: usize) -> (Vec<HeavyKey>, Nanos) {
         let mut recent = self.lock();
         recent.rotate(now);
-        let rules = recent.rules.iter().filter(|((of, _), _)| domain.is_none_or(|domain| **of == *domain));
-        let mut keys: Vec<_> = rules.flat_map(|(rule, windows)| windows.keys(rule)).collect();
-        let window = recent.window(now);
+        let rules = recent.rules.keys().filter(|(of, _)| domain.is_none_or(|domain| **of == *domain));
+        let (rules, window) = (rules.cloned().collect::<Vec<_>>(), recent.window(now));
         drop(recent);
-        keys.sort_by(|a, b| {
-            let rank = |key: &HeavyKey| (u64::MAX - key.requests, Arc::clone(&key.rule), key.key);
-            rank(a).cmp(&rank(b))
-        });
+        let mut keys = Vec::new();
+        for rule in rules {
+            // Sampled checks take the lock too, so it is held for one copy at a time.
+            let windows = self.lock().rules.get(&rule).cloned();
+            keys.extend(windows.into_iter().flat_map(|windows| windows.keys(&rule)));
+        }
+        keys.sort_by(|a, b| (b.requests, &a.rule, a.key).cmp(&(a.requests, &b.rule, b.key)));
         keys.truncate(count_max);
         (keys, window)
     }

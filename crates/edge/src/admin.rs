@@ -12,7 +12,7 @@ use leasehold_front::{Admin, AdminError, DomainStatus, RulesStatus, Status};
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleError, UPLOADED_FILE_NAME, parse};
 use leasehold_model::{RulesVersion, ShardId};
-use leasehold_service::top_keys;
+use leasehold_service::read_top_keys;
 use tokio::sync::watch;
 
 use crate::clock;
@@ -100,7 +100,7 @@ impl Admin for SharedState {
     }
 
     async fn top_keys<'a>(&'a self, query: TopKeysQuery<'a>) -> Result<TopKeysStatus, AdminError> {
-        std::future::ready(top_keys(&self.top_keys, SystemClock.boot(), query)).await
+        read_top_keys(&self.top_keys, SystemClock.boot(), query).await
     }
 
     async fn overview(&self) -> Overview {

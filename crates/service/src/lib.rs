@@ -28,7 +28,7 @@ pub use readiness::ReadinessGate;
 pub use security::Security;
 // Sends notifications to systemd.
 pub use supervisor::Supervisor;
-pub use top_keys::top_keys;
+pub use top_keys::{read_top_keys, top_keys};
 pub use traffic::{RULES_KEPT, TrafficLog, busiest_first};
 
 /// The former name of [`listeners`].

@@ -1,5 +1,7 @@
 //! Reports a process's hottest keys to the admin API.
 
+use std::sync::Arc;
+
 use leasehold_decide::TopKeys;
 use leasehold_decide::top_keys::{HeavyKey, SAMPLED_ONE_IN};
 use leasehold_front::AdminError;
@@ -23,6 +25,22 @@ pub fn top_keys(
     let (keys, window) = tracker.read(now, query.domain, keys_max);
     let keys = keys.into_iter().map(|key| top_key(key, query.show_values)).collect();
     Ok(TopKeysStatus { keys, window, sampled_one_in: SAMPLED_ONE_IN, nodes: 1, nodes_unanswered: Vec::new() })
+}
+
+/// As [`top_keys`], on a blocking thread.
+///
+/// # Errors
+/// As [`top_keys`].
+pub async fn read_top_keys(
+    tracker: &Arc<TopKeys>,
+    now: BootTime,
+    TopKeysQuery { domain, most, show_values, this_node }: TopKeysQuery<'_>,
+) -> Result<TopKeysStatus, AdminError> {
+    let domain = domain.map(str::to_owned);
+    leasehold_task::run_blocking(tracker, move |tracker| {
+        top_keys(tracker, now, TopKeysQuery { domain: domain.as_deref(), most, show_values, this_node })
+    })
+    .await
 }
 
 /// `error` bounds the overcount of `requests`, and `unlisted_max` the requests for any key of the rule that is not tracked.

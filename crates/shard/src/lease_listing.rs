@@ -81,9 +81,14 @@ impl ListedLease {
 impl LeaseListing {
     /// Keeps the `max` leases with the most outstanding tokens.
     pub fn keep_largest(&mut self, max: usize) {
-        self.leases.sort_by_key(|lease| (Reverse(lease.outstanding()), lease.key, lease.edge));
-        self.more |= self.leases.len() > max;
-        self.leases.truncate(max);
+        let rank = |lease: &ListedLease| (Reverse(lease.outstanding()), lease.key, lease.edge);
+        // Checks wait for the shard meanwhile, so only those that stay are sorted.
+        if self.leases.len() > max {
+            self.more = true;
+            self.leases.select_nth_unstable_by_key(max, rank);
+            self.leases.truncate(max);
+        }
+        self.leases.sort_by_key(rank);
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use leasehold_consensus::transport::{Access, Incoming, Kind, Refusal, Transport};
 use leasehold_model::NodeId;
+use leasehold_task::run_blocking;
 
 use crate::context::Context;
 use crate::peers::calls;
@@ -47,15 +48,16 @@ impl MemberQuery {
     }
 }
 
-/// Registers the handler of a query. The handler returns `None` for a malformed payload.
+/// Registers the handler of a query. It runs on a blocking thread, and returns `None` for a malformed payload.
 pub(crate) fn register_handler(
     transport: &Transport,
     query: MemberQuery,
     answer: impl Fn(Bytes) -> Option<Bytes> + Send + Sync + 'static,
 ) {
+    let answer = Arc::new(answer);
     let answer = move |call: Incoming| {
-        let answered = answer(call.payload).ok_or(Refusal::Malformed);
-        std::future::ready(answered)
+        let answer = Arc::clone(&answer);
+        async move { run_blocking(&answer, |answer| answer(call.payload)).await.ok_or(Refusal::Malformed) }
     };
     transport.register(query.kind(), Access::Members, answer);
 }

@@ -12,7 +12,7 @@ use leasehold_front::leases::{LeaseStatus, LeasesStatus};
 use leasehold_front::top_keys::{TOP_KEYS_MAX, TopKeysQuery, TopKeysStatus};
 use leasehold_lease::EdgeId;
 use leasehold_model::{ShardId, TenantId};
-use leasehold_service::top_keys;
+use leasehold_service::{read_top_keys, top_keys};
 use leasehold_shard::ListedLease;
 use leasehold_wire::Message as _;
 use leasehold_wire::peer::{EdgeNamesReply, EdgeNamesRequest};
@@ -65,10 +65,10 @@ impl<A: NodeAuthority> Core<A> {
     /// The most requested keys of the recent window, in the cluster or only on this node.
     pub(crate) async fn hottest_keys(&self, query: TopKeysQuery<'_>) -> Result<TopKeysStatus, AdminError> {
         if query.this_node {
-            return top_keys(&self.top_keys, clock::boot(), query);
+            return read_top_keys(&self.top_keys, clock::boot(), query).await;
         }
         let all = TopKeysQuery { most: TOP_KEYS_MAX, ..query };
-        let here = top_keys(&self.top_keys, clock::boot(), all)?;
+        let here = read_top_keys(&self.top_keys, clock::boot(), all).await?;
         let request = pb::TopKeysRequest {
             domain: query.domain.unwrap_or_default().to_owned(),
             limit: TOP_KEYS_MAX,
