@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use leasehold_lease::recall::{Counter, PROVISIONAL, Recalls};
 use leasehold_limit::late::WhenLate;
-use leasehold_limit::{CommitMode, Decision, Operation, RetryAfter, TokenRequest};
+use leasehold_limit::{CommitMode, Decision, Limit, Operation, RetryAfter, TokenRequest};
 use leasehold_model::{Key, RequestId, Stamp};
 
 use crate::evaluate::LimitRef;
@@ -36,6 +36,7 @@ impl Shard {
             // Only an empty counter has cached denials. Both amounts are rounded down, hence the
             // extra unit.
             let spec = self.table.get(key).map(|counter| &self.limits.get(counter.limit).spec).or(spec);
+            let spec = spec.filter(|spec| needs_credit_notice(&spec.limit));
             let left = spec.and_then(|spec| self.counter_at(key, spec, at)).map(|(counter, _)| counter.left);
             if units > 0 && left.is_some_and(|left| left <= units.saturating_add(1)) {
                 recalls.refunded(key, at);
@@ -289,6 +290,11 @@ impl Reply {
     pub fn is_deferred(&self) -> bool {
         matches!(self, Self::Acquired(acquired) if !acquired.admitted && acquired.at == DEFERRED)
     }
+}
+
+/// Holders cache no denials of a `lease: never` or concurrency rule. Each released slot would otherwise go to all of them.
+fn needs_credit_notice(limit: &Limit) -> bool {
+    limit.commit_mode() != CommitMode::WriteThrough || limit.region_share().is_some()
 }
 
 /// Whether it has a long timeout, and can be submitted again after a recall.

@@ -2,7 +2,7 @@
 
 use leasehold_lease::recall::{Notice, PROVISIONAL, Recalls};
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseRequest, MilliRate};
-use leasehold_limit::{Operation, RetryAfter};
+use leasehold_limit::{CommitMode, Operation, RetryAfter};
 
 use super::*;
 
@@ -109,5 +109,17 @@ fn a_reset_or_a_refund_of_an_empty_counter_is_announced() {
         owner.apply(0, acquire([take(1, 10)]));
         assert_eq!(owner.apply(0, credit).1, [Notice::Credit { key_high: key(1).high }]);
         assert_eq!(owner.apply(10, acquire([under(1, take(1, 1))])).1, [], "it was not empty");
+    }
+}
+
+#[test]
+fn a_refund_is_not_announced_if_no_holder_caches_the_counters_denials() {
+    for credit in [refund_as(1, 1, 3, START), acquire([under(1, take(1, 10))])] {
+        let mut owner = Owner::new(10);
+        for spec in &mut owner.replica.limits {
+            spec.limit = spec.limit.clone().with_commit_mode(CommitMode::WriteThrough);
+        }
+        owner.apply(0, acquire([take(1, 10)]));
+        assert_eq!(owner.apply(0, credit).1, []);
     }
 }
