@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::ops::Bound;
 
 use leasehold_limit::{Algorithm, Decision, Limit, Share, State, TokenRequest, Window};
 use leasehold_model::planted::shares::{self as planted, Bug};
@@ -19,8 +20,8 @@ use crate::{SLOT_LIFETIME, edge_lifetime};
 /// Bounds the log's size: its period is divided into this many intervals, and a spend is recorded at the end of its
 /// interval.
 const LOG_INTERVALS: u64 = 64;
-/// A full table is searched for room at most this often. A flood of new keys would otherwise scan it for each.
-const SWEEP_INTERVAL: Nanos = Nanos::from_secs(1);
+/// Once the table is half full, each new key examines this many others. A scan of all would make its check late.
+const SWEPT_PER_NEW_KEY: usize = 16;
 
 /// The limit that enforces a share locally.
 fn limit_for_share(limit: &Limit, share: Share) -> Option<Limit> {
@@ -48,7 +49,8 @@ pub struct Allowances {
     slot: Option<Slot>,
     keys: BTreeMap<Key, Allowance>,
     keys_max: usize,
-    next_sweep: BootTime,
+    /// The next sweep starts here.
+    sweep_from: Key,
 }
 
 /// A holder's share of one key's reserve.
@@ -85,7 +87,7 @@ impl Allowances {
     /// Starts without a slot. At `keys_max` keys, a new key gets no allowance until another key's has refilled.
     #[must_use]
     pub const fn new(keys_max: usize) -> Self {
-        Self { slot: None, keys: BTreeMap::new(), keys_max, next_sweep: BootTime(0) }
+        Self { slot: None, keys: BTreeMap::new(), keys_max, sweep_from: Key::MIN }
     }
 
     /// Records a slot that was granted or renewed for a request sent at `sent`. A new slot's shares fill from `now`,
@@ -135,18 +137,14 @@ impl Allowances {
         now: BootTime,
     ) -> Option<Decision> {
         let slot = self.slot.filter(|slot| now < slot.until && u32::from(slot.number) < edges)?;
-        let (keys, keys_max) = (&mut self.keys, self.keys_max);
-        if keys.len() >= keys_max && !keys.contains_key(&key) {
-            if now >= self.next_sweep {
-                self.next_sweep = BootTime(now.0.saturating_add(SWEEP_INTERVAL.0));
-                Self::make_room(keys, slot, now);
-            }
-            if keys.len() >= keys_max {
-                return None;
-            }
+        if self.keys.len() > self.keys_max / 2 && !self.keys.contains_key(&key) {
+            self.sweep(slot, now);
+        }
+        if self.keys.len() >= self.keys_max && !self.keys.contains_key(&key) {
+            return None;
         }
         let empty_at = |used_at: BootTime| Allowance::new(limit, share, used_at.max(reserved_since.min(now)));
-        let allowance = match keys.entry(key) {
+        let allowance = match self.keys.entry(key) {
             Entry::Vacant(unseen) => unseen.insert(empty_at(slot.since)?),
             Entry::Occupied(held) => {
                 let held = held.into_mut();
@@ -166,13 +164,16 @@ impl Allowances {
         Some(allowance.limit.acquire(&mut allowance.state, at, TokenRequest::exactly(cost)))
     }
 
-    /// Drops allowances that are as full as those of keys never seen.
-    fn make_room(keys: &mut BTreeMap<Key, Allowance>, slot: Slot, now: BootTime) {
-        keys.retain(|_, allowance| {
+    /// Drops those of the next few allowances that are as full as those of keys never seen.
+    fn sweep(&mut self, slot: Slot, now: BootTime) {
+        let next = self.keys.range(self.sweep_from..).nth(SWEPT_PER_NEW_KEY).map(|(&key, _)| key);
+        let swept = (Bound::Included(self.sweep_from), next.map_or(Bound::Unbounded, Bound::Excluded));
+        let is_full = |_: &Key, allowance: &mut Allowance| {
             let unseen = allowance.limit.fresh_at(&allowance.empty_at(slot.since));
-            let full = unseen.max(allowance.limit.fresh_at(&allowance.state));
-            allowance.stamp(now) < full
-        });
+            allowance.stamp(now) >= unseen.max(allowance.limit.fresh_at(&allowance.state))
+        };
+        self.keys.extract_if(swept, is_full).for_each(drop);
+        self.sweep_from = next.unwrap_or(Key::MIN);
     }
 }
 

@@ -118,7 +118,7 @@ fn at_the_bound_only_allowances_that_are_full_make_room() {
 }
 
 #[test]
-fn a_full_table_is_searched_for_room_once_a_second() {
+fn a_full_table_has_room_as_soon_as_a_key_has_refilled() {
     let (limit, share) = (bucket(1_000, 1_000, Nanos::from_secs(1)), Share::each(800_000, 8));
     let mut allowances = holding_slot_3();
     let mut has_room = |low, after_ms: u64| {
@@ -126,7 +126,22 @@ fn a_full_table_is_searched_for_room_once_a_second() {
         allowances.acquire(Key { high: 0, low }, &limit, share, SHARES, 1, now).is_some()
     };
     assert_eq!([0, 1, 2].map(|low| has_room(low, 0)), [true, true, false]);
-    assert_eq!([999, 1_000].map(|after_ms| has_room(2, after_ms)), [false, true]);
+    assert_eq!([9, 10].map(|after_ms| has_room(2, after_ms)), [false, true]);
+}
+
+#[test]
+fn a_new_key_sweeps_only_a_few_others_and_a_stream_of_them_always_has_room() {
+    let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(800_000, 8));
+    let mut allowances = Allowances::new(1_000);
+    allowances.handle_slot(3, secs(0), secs(0));
+    // 700 keys a second, each of which takes a second to refill.
+    for number in 0..10_000_u64 {
+        let (key, before) =
+            (Key { high: number.wrapping_mul(0x9e37_79b9_7f4a_7c15), low: 0 }, allowances.keys.len());
+        let now = BootTime(secs(100).0 + number * 1_000_000_000 / 700);
+        assert!(allowances.acquire(key, &limit, share, SHARES, 1, now).is_some(), "{number}");
+        assert!(allowances.keys.len() + SWEPT_PER_NEW_KEY > before);
+    }
 }
 
 #[test]
