@@ -15,6 +15,7 @@ mod plan;
 mod redirector;
 mod relay;
 mod rule_messages;
+mod rule_pacer;
 mod stream;
 
 use std::pin::pin;
@@ -42,6 +43,7 @@ pub(crate) use meters::SidecarStreamMeters;
 pub(crate) use names::{EdgeNames, printable_name};
 pub use owners::{HomeShards, Owners};
 use relay::Relay;
+use rule_pacer::RulePacer;
 
 /// Concurrent streams, at about 50 KB each when idle. At the limit, a sidecar is told to try another node.
 const STREAMS_MAX: usize = 4 << 10;
@@ -100,6 +102,7 @@ struct Shared<O> {
     /// `None` if the node holds no leases, so that every request goes to its owner.
     broker: Option<Broker>,
     relay: Relay,
+    rule_pacer: RulePacer,
     /// The latest of [`Owners::leaders`].
     leaders: watch::Sender<Vec<Option<NodeId>>>,
     /// Signalled when the node becomes much slower than its peers. Its sidecars are told once to move to another node
@@ -134,6 +137,7 @@ impl<O: Owners> LeaseService<O> {
             owners,
             broker,
             relay: Relay::default(),
+            rule_pacer: RulePacer::default(),
             leaders: watch::Sender::default(),
             became_slow: watch::Sender::default(),
             became_unready: watch::Sender::default(),

@@ -5,10 +5,11 @@
 //! reply for a retry.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Fuse, FusedFuture as _};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use leasehold_decide::{ProposeError, Region, top_keys};
@@ -23,7 +24,7 @@ use leasehold_wire::lease::{
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::status;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 use tracing::Instrument as _;
 
@@ -133,6 +134,8 @@ impl<O: Owners> SidecarStream<O> {
         // stream gets a closed channel.
         let mut notices =
             if is_primary { self.shared.relay.subscribe(self.edge) } else { mpsc::channel(1).1 };
+        // A sidecar cannot start without its first rules. Later ones wait for their turn.
+        let (mut has_had_rules, mut rules_turn) = (false, pin!(Fuse::terminated()));
         while !self.is_finished() {
             let takes_notices = self.notices.is_empty();
             let writes = self.has_output();
@@ -142,7 +145,11 @@ impl<O: Owners> SidecarStream<O> {
                 Some(event) = events.next() => match event {
                     Event::RulesChanged => {
                         self.allowed_domains.derive_tenants(&self.shared.rules.secret());
-                        self.rules_due = is_primary;
+                        if !std::mem::replace(&mut has_had_rules, true) {
+                            self.rules_due = is_primary;
+                        } else if is_primary && rules_turn.is_terminated() {
+                            rules_turn.set(sleep_until(self.turn_for_rules()).fuse());
+                        }
                     }
                     Event::Leaders(leaders) => self.leaders = takes_leaders.then_some(leaders),
                     Event::BecameSlow => self.go_away |= is_primary,
@@ -151,6 +158,7 @@ impl<O: Owners> SidecarStream<O> {
                     Event::DrainExpired => return Err(Status::unavailable("the node is shutting down; try another one")),
                     Event::Disconnected => return Ok(()),
                 },
+                () = &mut rules_turn => self.rules_due = true,
                 1.. = notices.recv_many(&mut self.notices, NOTICES_MAX), if takes_notices => {}
                 Some(done) = self.in_flight.next(), if !self.in_flight.is_empty() => self.finish(done),
                 permit = responses.reserve(), if writes => match (permit, self.next_message()) {
@@ -166,6 +174,13 @@ impl<O: Owners> SidecarStream<O> {
             }
         }
         Ok(())
+    }
+
+    fn turn_for_rules(&self) -> Instant {
+        let active = self.shared.rules.active();
+        let domains = active.iter().flat_map(|active| active.book.domains.values());
+        let allowed = domains.filter(|domain| self.allowed_domains.has(&domain.name));
+        self.shared.rule_pacer.turn(allowed.map(|domain| domain.source.len()).sum(), Instant::now())
     }
 
     fn is_finished(&self) -> bool {
@@ -202,8 +217,7 @@ impl<O: Owners> SidecarStream<O> {
         let Some(active) = self.shared.rules.active() else { return };
         for KeySample { domain, rule, key, drawn, refused } in keys {
             let rules = active.book.domains.get(&*domain).filter(|_| self.allowed_domains.has(&domain));
-            let named = rules.and_then(|domain| domain.rules.iter().find(|known| *known.name == *rule));
-            let Some(named) = named else { continue };
+            let Some(named) = rules.and_then(|domain| domain.rule(&rule)) else { continue };
             let (domain, rule) = (Arc::clone(&named.domain), Arc::clone(&named.name));
             let (drawn, refused) = (drawn.min(SAMPLES_MAX), refused.min(SAMPLES_MAX));
             self.shared
