@@ -4,12 +4,14 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
+use futures_util::FutureExt as _;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
-use http_body_util::Either;
+use http_body_util::{BodyExt as _, Either, Limited};
 use hyper::body::Incoming;
 use leasehold_identity::PeerCertificate;
 use leasehold_limit::check::RETRY_UNDECIDED;
@@ -29,11 +31,11 @@ use crate::request::timeout::{LISTENER_LIMITS, ListenerLimits, within};
 /// Exempt from load shedding, or an orchestrator would restart a process for being busy.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/healthcheck"];
 
+/// More than a check takes. The stream of a larger body is reset.
+const DISCARDED_BYTES_MAX: usize = 16 * 1024;
+
 const SHED: &str = "too many requests are in flight; retry later";
 const TIMED_OUT: &str = "the request was not answered in time; retry later";
-
-/// An accepted request, with its in-flight permit unless it is exempt.
-type Admitted = (Request<RequestBody>, Option<Arc<Permit>>);
 
 pub(super) struct Middleware {
     handler: Box<dyn DynHandler>,
@@ -62,16 +64,20 @@ impl Middleware {
     /// Responds within the request timeout, with an error status if necessary.
     pub(super) async fn answer(
         &self,
-        request: Request<Incoming>,
+        mut request: Request<Incoming>,
         peer: SocketAddr,
         certificate: &PeerCertificate,
     ) -> Response<ResponseBody> {
         let trace = Trace::begin(&request);
         let span = traced::span(request.uri().path(), request.headers());
         let is_grpc = grpc::is_service(request.uri().path());
-        let response = match self.admit(request, is_grpc, peer, certificate) {
-            ControlFlow::Break(refusal) => refusal,
-            ControlFlow::Continue((request, permit)) => {
+        let response = match self.admit(&mut request, is_grpc, peer, certificate) {
+            ControlFlow::Break(refusal) => {
+                discard_body(request, self.listener.request_timeout);
+                refusal
+            }
+            ControlFlow::Continue(permit) => {
+                let request = request.map(|body| RequestBody::new(body, permit.clone()));
                 let answer = self.handler.answer_boxed(request);
                 let answer = pin!(LISTENER_LIMITS.scope(self.listener, answer).instrument(span.clone()));
                 match within(answer, self.listener.request_timeout).await {
@@ -88,19 +94,19 @@ impl Middleware {
         response
     }
 
-    /// Breaks with the response that refuses the request.
+    /// Breaks with the response that refuses the request, or continues with its in-flight permit unless it is exempt.
     fn admit(
         &self,
-        mut request: Request<Incoming>,
+        request: &mut Request<Incoming>,
         is_grpc: bool,
         peer: SocketAddr,
         certificate: &PeerCertificate,
-    ) -> ControlFlow<Response<ResponseBody>, Admitted> {
-        if is_grpc && !speaks_grpc(&request) {
+    ) -> ControlFlow<Response<ResponseBody>, Option<Arc<Permit>>> {
+        if is_grpc && !speaks_grpc(request) {
             return ControlFlow::Break(not_grpc());
         }
         if self.authenticator.is_enabled() {
-            match self.authenticator.admit(&request, certificate) {
+            match self.authenticator.admit(request, certificate) {
                 Ok(Some(caller)) => drop(request.extensions_mut().insert(caller)),
                 Ok(None) => {}
                 Err(rejection) => return ControlFlow::Break(reject(is_grpc, rejection)),
@@ -114,11 +120,22 @@ impl Middleware {
         } else {
             return ControlFlow::Break(refuse(is_grpc, Code::Unavailable, SHED));
         };
-        let mut request = request.map(|body| RequestBody::new(body, permit.clone()));
         if !is_grpc {
             request.extensions_mut().insert(ConnectInfo(peer));
         }
-        ControlFlow::Continue((request, permit))
+        ControlFlow::Continue(permit)
+    }
+}
+
+/// Lets the body of a refused HTTP/2 request arrive. h2 would reset its stream, count the body as the peer's error, and close
+/// the connection after a thousand of those in its lifetime.
+fn discard_body(request: Request<Incoming>, timeout: Duration) {
+    if request.version() == Version::HTTP_2 {
+        let mut body = Limited::new(request.into_body(), DISCARDED_BYTES_MAX);
+        let mut discard = Box::pin(async move { while let Some(Ok(_)) = body.frame().await {} });
+        if discard.as_mut().now_or_never().is_none() {
+            leasehold_task::spawn(tokio::time::timeout(timeout, discard));
+        }
     }
 }
 

@@ -117,6 +117,18 @@ async fn a_body_that_arrives_without_a_free_permit_is_shed() {
 }
 
 #[tokio::test]
+async fn the_stream_of_a_shed_request_stays_open_for_its_body() {
+    let server = Server::start(ServerLimits { in_flight_max: 0, ..ServerLimits::default() }).await;
+    let (mut requests, _connection) = connect(&server).await;
+    let request = http::Request::post("http://a/v1/check").body(()).unwrap();
+    let (answer, mut body) = requests.send_request(request, false).unwrap();
+    assert_eq!(answer.await.unwrap().status(), 503);
+    // A reset would precede the response on a later stream.
+    assert_eq!(livez(&requests).await, 200);
+    body.send_data(Bytes::from_static(b"{}"), true).expect("the stream is open");
+}
+
+#[tokio::test]
 async fn headers_far_past_their_bound_end_their_connection_only() {
     let server = Server::start(ServerLimits::default()).await;
     let (requests, connection) = connect(&server).await;
