@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use leasehold_limit::Limit;
 use leasehold_limit::check::{Answer, RuleAnswer, Verdict};
 use leasehold_model::Nanos;
 use tokio::sync::Semaphore;
@@ -13,6 +14,21 @@ use tokio::time::{Instant, sleep};
 /// Answers delayed at once: half of the requests that Envoy lets a cluster have by default, so that queues cannot crowd out
 /// other checks. Beyond, a request that would have to wait is refused.
 const DELAYED_MAX: usize = 512;
+
+/// How long a shaper may make one request wait.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WaitBound {
+    timeout: Nanos,
+    /// The most requests ahead of it, if there is little room for further answers.
+    ahead_max: Option<u64>,
+}
+
+impl WaitBound {
+    pub(crate) fn wait_max(self, shaper: &Limit, cost: u64) -> Nanos {
+        let until_turn = |ahead: u64| shaper.refill_time(ahead.saturating_mul(cost));
+        self.ahead_max.map(until_turn).map_or(self.timeout, |wait| wait.min(self.timeout))
+    }
+}
 
 /// The answers that wait for their turn.
 #[derive(Debug)]
@@ -23,14 +39,12 @@ impl DelayedAnswers {
         Self(Semaphore::const_new(DELAYED_MAX))
     }
 
-    /// The longest wait that a request may be given whose answer is due in `timeout`.
-    pub(crate) fn wait_max(&self, timeout: Duration, delayed_answers_max: Option<usize>) -> Duration {
-        let delayed = DELAYED_MAX - self.0.available_permits();
-        if delayed >= delayed_answers_max.unwrap_or(DELAYED_MAX).min(DELAYED_MAX) {
-            Duration::ZERO
-        } else {
-            timeout
-        }
+    /// The bound for a request whose answer is due in `timeout`. The last quarter of the room is only for queues that are
+    /// shorter than what is left of it, so that one key's flood cannot get the others refused.
+    pub(crate) fn wait_bound(&self, timeout: Duration, delayed_answers_max: Option<usize>) -> WaitBound {
+        let room = delayed_answers_max.unwrap_or(DELAYED_MAX).min(DELAYED_MAX);
+        let left = room.saturating_sub(DELAYED_MAX - self.0.available_permits());
+        WaitBound { timeout: timeout.into(), ahead_max: (left <= room / 4).then_some(left as u64) }
     }
 
     /// Waits for the turn of an admitted request, at most until `timeout` after `started`.

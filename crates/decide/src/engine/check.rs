@@ -19,6 +19,7 @@ use super::{Engine, PlanStatus, decisions_of, overloaded, require_rule};
 use crate::batch_order::Turn;
 use crate::deadline::{Deadline, decision_budget};
 use crate::plan::{Plan, Planner};
+use crate::shaping::WaitBound;
 use crate::{Active, Authority, BatchOrder, CheckError, CheckOptions, Host, bounds, shaping};
 
 /// The most that a peek at a local copy can delay an answer, while its shard has no leader.
@@ -44,8 +45,7 @@ pub(super) struct Timing {
     /// How long the answer may be delayed until a shaper's scheduled time. `None`: the caller waits
     /// by itself.
     shaper_delay_max: Option<Duration>,
-    /// The longest wait that a shaper may give.
-    wait_max: Option<Nanos>,
+    wait_bound: Option<WaitBound>,
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
@@ -137,9 +137,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
             patience => options.budget.map(decision_budget).or(patience),
         };
         let shaper_delay_max = options.proxy_timeout.map(decision_budget);
-        let wait_max = shaper_delay_max
-            .map(|timeout| Nanos::from(self.delayed.wait_max(timeout, options.delayed_answers_max)));
-        Timing { started, deadline: Deadline::within(started, timeout), shaper_delay_max, wait_max }
+        let wait_bound =
+            shaper_delay_max.map(|timeout| self.delayed.wait_bound(timeout, options.delayed_answers_max));
+        Timing { started, deadline: Deadline::within(started, timeout), shaper_delay_max, wait_bound }
     }
 
     pub(super) fn planner<'a>(
@@ -147,7 +147,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         active: &'a Active<H::Meters>,
         request: &'a Request<'a>,
         options: &'a CheckOptions<'a>,
-        Timing { wait_max, .. }: Timing,
+        Timing { wait_bound, .. }: Timing,
     ) -> Planner<'a> {
         let (book, region) = (&*active.book, active.region.as_ref());
         Planner {
@@ -155,7 +155,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             region,
             request,
             options,
-            wait_max,
+            wait_bound,
             demands_max: self.demands_max,
             fails_closed: false,
         }

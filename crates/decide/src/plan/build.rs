@@ -15,6 +15,7 @@ use leasehold_shard::{Demand, LimitSpec, hold_number};
 use super::{AnswerPosition, CallerLimits, InlineVec, KEEP_STORED_LIMIT, Plan};
 use crate::best_effort::BestEffortDemand;
 use crate::region::{CopyChoice, copy_or_share, id_needs_home_region, key_in_rule_scope};
+use crate::shaping::WaitBound;
 use crate::{CheckError, CheckOptions, Hits, LeaseSettings, Region, Usage, bounds};
 
 /// Replaces the rule's name in the keys of overridden descriptors. It is not a valid name, so it
@@ -28,8 +29,8 @@ pub(crate) struct Planner<'a> {
     pub(crate) region: Option<&'a Region>,
     pub(crate) request: &'a Request<'a>,
     pub(crate) options: &'a CheckOptions<'a>,
-    /// The longest wait that a shaper may give. `None`: the caller waits by itself.
-    pub(crate) wait_max: Option<Nanos>,
+    /// `None`: the caller waits for a shaper's turn by itself.
+    pub(crate) wait_bound: Option<WaitBound>,
     pub(crate) demands_max: usize,
     /// The request is refused if any owner is late, whatever its rules declare.
     pub(crate) fails_closed: bool,
@@ -294,7 +295,9 @@ impl Planner<'_> {
             None if position.is_peek() => Operation::Check,
             // Allowed while one token is left, and charged in full.
             None if rule.post_paid() => Operation::Overdraw,
-            None => self.wait_max.filter(|_| is_shaper).map_or(Operation::Check, Operation::CheckWithin),
+            None => self.wait_bound.filter(|_| is_shaper).map_or(Operation::Check, |bound| {
+                Operation::CheckWithin(bound.wait_max(limit, position.cost))
+            }),
         })
     }
 }

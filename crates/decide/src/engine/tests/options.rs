@@ -133,3 +133,17 @@ async fn a_request_that_would_exceed_the_held_answers_is_refused() {
     );
     assert_eq!(verdict().await, Verdict::Allowed);
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_keys_flood_leaves_room_to_hold_the_answers_of_others() {
+    let rules =
+        "domain: d\nlimits: [{ name: a, per: [user], algorithm: shaper, limit: 2/second, queue: 10 }]";
+    let (engine, options) = (engine(rules), CheckOptions::default().for_proxy(Duration::from_secs(6)));
+    let is_allowed = async |user| {
+        let request = request_with_cost(user, 1);
+        engine.check_with(&request, options.holding_at_most(4)).await.unwrap().is_allowed()
+    };
+    let (flood, other) = (|| is_allowed(&[("user", "flood")]), || is_allowed(&[("user", "other")]));
+    let verdicts = tokio::join!(biased; flood(), flood(), flood(), flood(), flood(), other(), other());
+    assert_eq!(verdicts, (true, true, true, true, false, true, true));
+}
