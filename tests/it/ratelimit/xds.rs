@@ -52,7 +52,7 @@ impl Stream {
     }
 }
 
-async fn check(upstream: &str) {
+async fn start(upstream: &str, on_unavailable: &str) -> (Service, TcpListener) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let variables = [
         ("CONFIG_TYPE", "GRPC_XDS_SOTW"),
@@ -60,8 +60,13 @@ async fn check(upstream: &str) {
         ("CONFIG_GRPC_XDS_NODE_ID", "envoy-ratelimit"),
         ("FORCE_START_WITHOUT_INITIAL_CONFIG", "true"),
         ("LEASEHOLD_UPSTREAM", upstream),
+        ("LEASEHOLD_XDS_ON_UNAVAILABLE", on_unavailable),
     ];
-    let (service, ann) = (Service::start(&[], &variables), [("user", "ann")]);
+    (Service::start(&[], &variables), listener)
+}
+
+async fn check(upstream: &str) {
+    let ((service, listener), ann) = (start(upstream, "").await, [("user", "ann")]);
     assert_eq!(Http::new(service.http).get("/healthcheck").await.status, 200);
     assert_eq!(codes(service.http, 1, &ann).await, "503");
 
@@ -88,4 +93,18 @@ async fn rules_are_acknowledged_refused_kept_and_deleted() {
     for upstream in ["", &node.clients.to_string()] {
         tokio::time::timeout(2 * STARTED_WITHIN, Box::pin(check(upstream))).await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rules_get_their_failure_mode_from_a_variable() {
+    let node = TestNode::start(NATIVE);
+    let (service, listener) = start(&node.clients.to_string(), "best_effort").await;
+    Stream::accept(&listener).await.push("first", Some((YEAR, 2))).await;
+    wait_for_limit(service.http, Some(2)).await;
+    drop(node);
+    let mut statuses = Vec::new();
+    for _ in 0..3 {
+        statuses.push(codes(service.http, 1, &[("user", "ann")]).await[..3].to_owned());
+    }
+    assert_eq!(statuses, ["200", "200", "429"]);
 }

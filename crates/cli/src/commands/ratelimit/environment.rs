@@ -39,6 +39,8 @@ const UNSUPPORTED: [&str; 9] = [
 
 const BOOLEANS: [(&str, bool); 6] =
     [("true", true), ("false", false), ("t", true), ("f", false), ("1", true), ("0", false)];
+const ON_UNAVAILABLE: &str = "LEASEHOLD_XDS_ON_UNAVAILABLE";
+const FAILURE_MODES: [&str; 3] = ["allow", "best_effort", "deny"];
 const LOG_LEVELS: [(&str, &str); 8] = [
     ("trace", "trace"),
     ("debug", "debug"),
@@ -81,6 +83,10 @@ impl Settings {
         let env = Variables(variables.filter(|(_, value)| !value.is_empty()).collect());
         let uses_xds =
             env.choice("CONFIG_TYPE", &[("FILE", false), ("GRPC_XDS_SOTW", true)])?.unwrap_or(false);
+        ensure!(
+            uses_xds || !env.0.contains_key(ON_UNAVAILABLE),
+            "{ON_UNAVAILABLE} applies only to rules from xDS; in a file, write on_unavailable beside domain"
+        );
         // Read where rule files are parsed; only validated here.
         env.flag("MERGE_DOMAIN_CONFIG")?;
         let near_limit_ratio = env.parsed("NEAR_LIMIT_RATIO", "a number from 0 to 1")?.unwrap_or(0.8);
@@ -217,6 +223,7 @@ impl Variables {
                 .context("CONFIG_GRPC_XDS_CLIENT_ADDITIONAL_HEADERS: use NAME:VALUE,NAME:VALUE")?,
             tls,
             starts_without_rules: self.flag("FORCE_START_WITHOUT_INITIAL_CONFIG")?,
+            on_unavailable: self.choice(ON_UNAVAILABLE, &FAILURE_MODES.map(|mode| (mode, mode)))?,
         })
     }
 
