@@ -5,10 +5,12 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use leasehold_tests::binary::leasehold;
 use leasehold_tests::{Process, TestNode, own_port};
 use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::proto::leasehold::v1::limiter_client::LimiterClient;
+use rustix::process::Signal;
 use tonic::{Code, Request};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -52,6 +54,24 @@ async fn grpc_reflection_lists_only_client_services() {
         assert!(services.contains(expected), "{expected} is not among {services:?}");
     }
     assert!(!services.contains("leasehold.v1.Admin"), "the client port exposes the admin service");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_open_reflection_stream_of_the_older_version_does_not_hold_up_a_drain() {
+    use tonic_reflection::pb::v1alpha::server_reflection_client::ServerReflectionClient;
+    use tonic_reflection::pb::v1alpha::server_reflection_request::MessageRequest;
+
+    let mut node = TestNode::start(RULES);
+    let request = tonic_reflection::pb::v1alpha::ServerReflectionRequest {
+        host: String::new(),
+        message_request: Some(MessageRequest::ListServices(String::new())),
+    };
+    let mut client = ServerReflectionClient::new(channel(node.clients).await);
+    let requests = stream::iter([request]).chain(stream::pending());
+    let mut answers = client.server_reflection_info(requests).await.expect("it is served").into_inner();
+    answers.message().await.expect("the stream is open").expect("one answer");
+    node.process.signal(Signal::TERM);
+    assert!(node.process.wait(Duration::from_secs(30)).success(), "{}", node.process.printed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -146,6 +146,7 @@ const ACCESS_TABLE: &[Row] = &[
     rpc("/grpc.health.v1.Health/Check", ANYONE),
     rpc("/grpc.health.v1.Health/Watch", AUTHENTICATED),
     rpc("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", AUTHENTICATED),
+    rpc("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", AUTHENTICATED),
     get("/page/{file}", READING_ROLES),
     get("/metrics", READING_ROLES),
     get("/v1/admin", READING_ROLES),

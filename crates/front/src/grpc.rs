@@ -90,7 +90,7 @@ pub(crate) fn routes<D: Decider>(
     let router = add(router, limiter::quotas::quotas_server(Arc::clone(decider), allows_reset));
     let router = router.merge(RlsService::new(Arc::clone(decider), allows_reset).into_routes());
     let router = add(router, health_server(Arc::clone(decider), services));
-    add(router, reflection::reflection_server(services))
+    router.merge(reflection::routes(decider, services))
 }
 
 /// The gRPC routes of the admin listener.
@@ -98,7 +98,7 @@ pub fn admin_routes<A: Decider + Admin>(admin: &Arc<A>) -> Router {
     let router = add(Router::new(), admin_server(Arc::clone(admin)));
     let router = add(router, admin::overrides::overrides_server(Arc::clone(admin)));
     let router = add(router, health_server(Arc::clone(admin), &ADMIN_SERVICES));
-    add(router, reflection::reflection_server(&ADMIN_SERVICES))
+    router.merge(reflection::routes(admin, &ADMIN_SERVICES))
 }
 
 /// Whether a path is a gRPC service's: `/package.Service/Method`. No other route has a dot before its second slash.

@@ -16,6 +16,7 @@ fn rpcs() -> Vec<String> {
         "/grpc.health.v1.Health/Check",
         "/grpc.health.v1.Health/Watch",
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
     ];
     own.into_iter().chain(others.map(str::to_owned)).collect()
 }

@@ -18,7 +18,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::{Decider, Readiness};
 
-const WATCH_PERIOD: Duration = Duration::from_millis(250);
+pub(super) const WATCH_PERIOD: Duration = Duration::from_millis(250);
 /// Bytes of a health request: the name of a service. Longer: refused by the decoder.
 const HEALTH_MESSAGE_BYTES_MAX: usize = 1024;
 
