@@ -24,6 +24,11 @@ const (
 	warningInterval = 10 * time.Second
 	// Spreads the retries of callers that wait for the same token.
 	jitter = 20 * time.Millisecond
+	// The pause between attempts to get a slot doubles within these bounds. Jitter shortens it by up to half.
+	slotBackoffMin = 25 * time.Millisecond
+	slotBackoffMax = 250 * time.Millisecond
+	// The last attempt to get a slot precedes a context's deadline by this, and by twice the time of the one before.
+	deadlineMargin = 100 * time.Millisecond
 	// How often Close looks whether everything is settled.
 	closePoll = 5 * time.Millisecond
 )
@@ -133,13 +138,15 @@ func (c *Client) Check(ctx context.Context, attributes Attributes, options ...Ca
 func (c *Client) decide(ctx context.Context, once func(context.Context, call) (Decision, error), request call) (Decision, error) {
 	id := request.RequestID
 	waitUntil := time.Now().Add(request.maxWait)
-	if deadline, ok := ctx.Deadline(); ok && deadline.Before(waitUntil) {
+	deadline, hasDeadline := ctx.Deadline()
+	if hasDeadline && deadline.Before(waitUntil) {
 		waitUntil = deadline
 	}
-	var attempt int
+	attempt, backoff := 0, slotBackoffMin
 	var unresolved Decision
 	for {
 		request.RequestID = attemptID(id, attempt)
+		started := time.Now()
 		decision, err := once(ctx, request)
 		if err != nil {
 			return Decision{}, err
@@ -154,14 +161,26 @@ func (c *Client) decide(ctx context.Context, once func(context.Context, call) (D
 			decision.Reservation, decision.ExpiresIn, idIsSpent = "", 0, true
 		}
 		remaining := time.Until(waitUntil)
-		if decision.RetryAfter == 0 || decision.RetryAfter > remaining {
+		polls := lacksOnlySlots(decision)
+		if polls && hasDeadline {
+			// An attempt that the deadline cuts off would turn the denial into an error.
+			remaining = min(remaining, time.Until(deadline)-deadlineMargin-2*time.Since(started))
+		}
+		var pause time.Duration
+		switch {
+		case polls && remaining > 0:
+			pause = time.Duration(float64(backoff) * (1 - jitterOf(request.RequestID)/2))
+			backoff = min(2*backoff, slotBackoffMax)
+		case decision.RetryAfter > 0 && decision.RetryAfter <= remaining:
+			pause = decision.RetryAfter + rand.N(jitter)
+		default:
 			if request.hasCallerID() {
 				decision.RequestID = request.RequestID
 				c.admitted.record(id, decision)
 			}
 			return decision, nil
 		}
-		if err := sleep(ctx, min(decision.RetryAfter+rand.N(jitter), remaining)); err != nil {
+		if err := sleep(ctx, min(pause, remaining)); err != nil {
 			return Decision{}, err
 		}
 		unresolved = decision

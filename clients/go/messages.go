@@ -187,6 +187,13 @@ func (r *reply) decision() Decision {
 	return d
 }
 
+// lacksOnlySlots means that the retry time is a guess. It is false if degraded, because each such attempt may be charged.
+func lacksOnlySlots(d Decision) bool {
+	violated := func(m MatchedRule) bool { return !m.Allowed && !m.Shadow }
+	violatedRate := func(m MatchedRule) bool { return violated(m) && m.Algorithm != "concurrency" }
+	return d.RetryAfter > 0 && !d.Degraded && slices.ContainsFunc(d.Matched, violated) && !slices.ContainsFunc(d.Matched, violatedRate)
+}
+
 func fallback(mode FailureMode) Decision {
 	header := http.Header{"X-Leasehold-Degraded": {"true"}}
 	if mode == Allow {

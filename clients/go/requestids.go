@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync"
 )
@@ -26,6 +27,14 @@ func attemptID(firstID string, attempt int) string {
 		return id
 	}
 	return fmt.Sprintf("%x#%d", sha256.Sum256([]byte(firstID)), attempt)
+}
+
+// jitterOf is from 0 to 1. It follows from the id, so that a retry of the whole call gets as far within the same wait.
+func jitterOf(sentID string) float64 {
+	if sentID == "" {
+		return rand.Float64()
+	}
+	return float64(sha256.Sum256([]byte(sentID))[0]) / 256
 }
 
 // needsNewID is false if only a failure mode refused. That attempt may have been charged, and its id finds the charge.

@@ -43,6 +43,11 @@ limits:
   # Its denial asks for a retry in 1 s, and lasts until the case releases the slot.
   - { name: slots, per: [user], concurrency: 1, reservation_ttl: 1h }
 ---
+domain: paced-shadow
+limits:
+  - { name: trial, per: [user], limit: 1/hour, shadow: true }
+  - { name: slots, per: [user], concurrency: 1, reservation_ttl: 1h }
+---
 domain: shaped
 limits:
   - { name: shaped, per: [user], limit: 1/100ms, algorithm: shaper, queue: 5 }

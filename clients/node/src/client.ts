@@ -15,6 +15,7 @@ import {
   encode,
   fallback,
   type Limits,
+  lacksOnlySlots,
   type Override,
   overridesOf,
   RejectedError,
@@ -24,7 +25,7 @@ import {
   usageOf,
 } from "./messages.js";
 import { checkOptions, list, TIMER_MS_MAX } from "./options.js";
-import { AdmittedIds, attemptId, needsNewId } from "./request-ids.js";
+import { AdmittedIds, attemptId, jitterOf, needsNewId } from "./request-ids.js";
 import { Endpoint } from "./transport.js";
 
 /** An address that failed is tried last for this long. */
@@ -33,6 +34,9 @@ const AVOID_MS = 5000;
 const WARNING_INTERVAL_MS = 10_000;
 /** Spreads the retries of callers that wait for the same token. */
 const JITTER_MS = 20;
+/** The pause between attempts to get a slot doubles within these bounds. Jitter shortens it by up to half. */
+const SLOT_BACKOFF_MS_MIN = 25;
+const SLOT_BACKOFF_MS_MAX = 250;
 /** How often closing looks whether everything is settled. */
 const CLOSE_POLL_MS = 5;
 
@@ -253,6 +257,7 @@ export class Client {
     // Under the caller's id, its retry may hold the same reservation.
     const mayCancel = operation === "reserve" && !options.requestId;
     let attempt = 0;
+    let backoffMs = SLOT_BACKOFF_MS_MIN;
     let unresolved: Decision | undefined;
     for (;;) {
       const id = attemptId(requestId, attempt);
@@ -271,14 +276,20 @@ export class Client {
       }
       const remainingMs = waitUntil - performance.now();
       const { retryAfterMs } = decision;
-      if (retryAfterMs === undefined || retryAfterMs > remainingMs) {
+      let pauseMs: number;
+      if (remainingMs > 0 && lacksOnlySlots(decision)) {
+        pauseMs = backoffMs * (1 - jitterOf(id) / 2);
+        backoffMs = Math.min(2 * backoffMs, SLOT_BACKOFF_MS_MAX);
+      } else if (retryAfterMs !== undefined && retryAfterMs <= remainingMs) {
+        pauseMs = retryAfterMs + Math.random() * JITTER_MS;
+      } else {
         if (options.requestId) {
           decision.requestId = id;
           this.#admittedIds.record(options.requestId, decision);
         }
         return decision;
       }
-      await sleep(Math.min(retryAfterMs + Math.random() * JITTER_MS, remainingMs, TIMER_MS_MAX), null, { signal });
+      await sleep(Math.min(pauseMs, remainingMs, TIMER_MS_MAX), null, { signal });
       if (idIsSpent) attempt++;
       unresolved = idIsSpent ? undefined : decision;
     }

@@ -236,6 +236,13 @@ export function decisionOf({ status, headers, body }: Reply): Decision {
   };
 }
 
+/** The retry time is then a guess. False if degraded, because each such attempt may be charged. */
+export function lacksOnlySlots({ degraded, matched, retryAfterMs }: Decision): boolean {
+  if (degraded || retryAfterMs === undefined) return false;
+  const violated = matched.filter(({ allowed, shadow }) => !allowed && !shadow);
+  return violated.length > 0 && violated.every(({ algorithm }) => algorithm === "concurrency");
+}
+
 export function usageOf({ body }: Reply): Usage[] {
   return body.usage.map(({ reset_after_ms, locked_for_ms, crash_charge, ...rest }) => ({
     ...rest,

@@ -16,6 +16,11 @@ export function attemptId(firstId: string | undefined, attempt: number): string 
   return `${createHash("sha256").update(firstId).digest("hex")}#${attempt}`;
 }
 
+/** From 0 to 1. It follows from the id, so that a retry of the whole call gets as far within the same wait. */
+export function jitterOf(sentId: string | undefined): number {
+  return sentId ? createHash("sha256").update(sentId).digest().readUInt8() / 256 : Math.random();
+}
+
 /** False if only a failure mode refused. That attempt may have been charged, and its id finds the charge. */
 export function needsNewId({ degraded, matched }: Decision): boolean {
   return (

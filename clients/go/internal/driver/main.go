@@ -42,6 +42,7 @@ type command struct {
 	APIKey          string                `json:"api_key"`
 	RequestID       string                `json:"request_id"`
 	MaxWaitMs       time.Duration         `json:"max_wait_ms"`
+	DeadlineMs      time.Duration         `json:"deadline_ms"`
 	TTLMs           time.Duration         `json:"ttl_ms"`
 	TrueCost        *int                  `json:"true_cost"`
 	CountIf         map[string][]int      `json:"count_if"`
@@ -96,9 +97,9 @@ func run(ctx context.Context, c command) any {
 	if c.Cost != nil {
 		options = append(options, leasehold.Cost(*c.Cost))
 	}
-	if c.Expired {
+	if c.Expired || c.DeadlineMs > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, 0)
+		ctx, cancel = context.WithTimeout(ctx, c.DeadlineMs*time.Millisecond)
 		defer cancel()
 	}
 	switch c.Do {

@@ -183,6 +183,12 @@ def fallback(*, allow: bool) -> Decision:
     return Decision(verdict="unavailable", degraded=True, retry_after=1, headers=headers | {"retry-after": "1"})
 
 
+def lacks_only_slots(decision: Decision) -> bool:
+    """The retry time is then a guess. False if degraded, because each such attempt may be charged."""
+    violated = {rule.algorithm for rule in decision.matched if not rule.allowed and not rule.shadow}
+    return violated == {"concurrency"} and decision.retry_after is not None and not decision.degraded
+
+
 def encode(fields: Mapping[str, Any]) -> bytes:
     call = _present(fields)
     if "attributes" in call:

@@ -28,8 +28,9 @@ from ._messages import (
     decode,
     encode,
     fallback,
+    lacks_only_slots,
 )
-from ._request_ids import AdmittedIds, attempt_id, needs_new_id
+from ._request_ids import AdmittedIds, attempt_id, jitter_of, needs_new_id
 from ._transport import Endpoint
 
 # A socket takes its timeout as 32 bits of milliseconds.
@@ -40,6 +41,9 @@ AVOID_SECONDS = 5
 WARNING_INTERVAL_SECONDS = 10
 # Spreads the retries of callers that wait for the same token.
 JITTER_SECONDS = 0.02
+# The pause between attempts to get a slot doubles within these bounds. Jitter shortens it by up to half.
+SLOT_BACKOFF_SECONDS_MIN = 0.025
+SLOT_BACKOFF_SECONDS_MAX = 0.25
 # A reservation outlives one failed renewal.
 RENEWALS_PER_TTL = 3
 # How often closing looks whether everything is settled.
@@ -151,7 +155,7 @@ class BaseClient(ABC):
         wait_until = time.monotonic() + max_wait
         # Under the caller's id, its retry may hold the same reservation.
         may_cancel = operation == "reserve" and not request_id
-        attempt = 0
+        attempt, backoff = 0, SLOT_BACKOFF_SECONDS_MIN
         unresolved: Decision | None = None
         while True:
             sent_id = attempt_id(request_id or generated_id, attempt)
@@ -165,9 +169,14 @@ class BaseClient(ABC):
                 self._backlog.add(decision.reservation, 0)
                 decision, id_is_spent = replace(decision, reservation=None, expires_in=None), True
             remaining = wait_until - time.monotonic()
-            if decision.retry_after is None or decision.retry_after > remaining:
+            if remaining > 0 and lacks_only_slots(decision):
+                pause = backoff * (1 - jitter_of(sent_id) / 2)
+                backoff = min(2 * backoff, SLOT_BACKOFF_SECONDS_MAX)
+            elif decision.retry_after is not None and decision.retry_after <= remaining:
+                pause = decision.retry_after + random.uniform(0, JITTER_SECONDS)
+            else:
                 break
-            yield min(decision.retry_after + random.uniform(0, JITTER_SECONDS), remaining)
+            yield min(pause, remaining)
             attempt, unresolved = (attempt + 1, None) if id_is_spent else (attempt, decision)
         if request_id:
             decision = replace(decision, request_id=sent_id)

@@ -3,6 +3,7 @@
 Every package derives the same ids, so that a retry from any process finds the attempt that was admitted.
 """
 
+import random
 from collections import OrderedDict
 from hashlib import sha256
 
@@ -19,6 +20,11 @@ def attempt_id(first_id: str | None, attempt: int) -> str | None:
         return first_id
     encoded, suffix = first_id.encode(errors="replace"), f"#{attempt}"
     return (first_id if len(encoded) + len(suffix) <= ID_BYTES_MAX else sha256(encoded).hexdigest()) + suffix
+
+
+def jitter_of(sent_id: str | None) -> float:
+    """From 0 to 1. It follows from the id, so that a retry of the whole call gets as far within the same wait."""
+    return sha256(sent_id.encode(errors="replace")).digest()[0] / 256 if sent_id else random.random()
 
 
 def needs_new_id(refusal: Decision) -> bool:
