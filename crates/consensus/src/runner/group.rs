@@ -145,6 +145,7 @@ impl Group {
         let raft = Raft::new(me, raft_config, network, store, machine.clone()).await;
         let raft = raft.map_err(|error| CreateError::Io(io::Error::other(error)))?;
         followers.watch(raft.data_metrics());
+        machine.watch_role(raft.server_metrics());
         let seed = config.seed ^ u64::from(id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ me.rotate_left(32);
         let is_preferred_leader = false;
         Ok(Arc::new(Self {

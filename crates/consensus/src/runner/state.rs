@@ -8,10 +8,11 @@
 
 use std::io::{self, Cursor, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_model::Nanos;
+use openraft::metrics::RaftServerMetrics;
 use openraft::storage::RaftStateMachine;
 use openraft::{
     AnyError, EmptyNode, Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot,
@@ -31,8 +32,11 @@ use crate::log::{arrivals::ArrivalTimes, codec, is_full};
 use crate::machine::{Arrival, Machine, MachineError, View};
 use crate::types::{Applied, RaftTypes};
 
-/// Yield after this many entries, so that a long replay does not delay heartbeats.
+/// A replay yields after this many entries, or this long, so that it delays neither heartbeats nor checks.
 const APPLIED_AT_ONCE: usize = 64;
+const APPLIED_FOR: Nanos = Nanos(500_000);
+/// A learner sleeps instead, which keeps it to about a quarter of a core. No check waits for it.
+const LEARNER_PAUSE: Duration = Duration::from_millis(1);
 
 /// How often to retry a snapshot on a full disk.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(250);
@@ -63,6 +67,8 @@ pub(super) struct StateMachine {
     sizes: Arc<CompactionSizes>,
     /// Shared by the groups of a node.
     snapshot_permits: Arc<Semaphore>,
+    /// Has the replica's role. Unset during the replay at startup.
+    server_metrics: Arc<OnceLock<watch::Receiver<RaftServerMetrics<u64, EmptyNode>>>>,
     stopped: CancellationToken,
 }
 
@@ -121,6 +127,7 @@ impl StateMachine {
             arrival_times,
             sizes: Arc::default(),
             snapshot_permits,
+            server_metrics: Arc::default(),
             stopped: CancellationToken::new(),
         };
         opened.snapshots.remove_drafts()?;
@@ -129,6 +136,19 @@ impl StateMachine {
             opened.load(stored)?;
         }
         Ok(opened)
+    }
+
+    pub(super) fn watch_role(&self, metrics: watch::Receiver<RaftServerMetrics<u64, EmptyNode>>) {
+        self.server_metrics.get_or_init(|| metrics);
+    }
+
+    /// Lets other tasks run during a replay.
+    async fn pause(&self) {
+        if self.server_metrics.get().is_some_and(|metrics| metrics.borrow().state.is_learner()) {
+            sleep(LEARNER_PAUSE).await;
+        } else {
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Gives up a snapshot that is waiting for its turn or for disk space.
@@ -270,17 +290,20 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
             }
         });
         let mut answers = Vec::new();
-        let mut last = None;
-        for entry in entries {
+        let (mut last, mut resumed) = (None, clock::now());
+        for (applied, entry) in entries.into_iter().enumerate() {
+            if applied > 0
+                && (applied.is_multiple_of(APPLIED_AT_ONCE) || clock::now().since(resumed) >= APPLIED_FOR)
+            {
+                self.pause().await;
+                resumed = clock::now();
+            }
             let id = entry.log_id;
             let answer = self.apply_one(entry);
             answers.push(
                 answer.map_err(|error| self.failure(StorageIOError::apply(id, AnyError::new(&error))))?,
             );
             last = Some(id);
-            if answers.len().is_multiple_of(APPLIED_AT_ONCE) {
-                tokio::task::yield_now().await;
-            }
         }
         if last.is_some() {
             self.publish_term(last);

@@ -69,3 +69,19 @@ async fn a_snapshot_restores_state_index_and_membership() {
     let hash = |machine: &StateMachine| machine.read(|state| state.machine.state_hash());
     assert_eq!(hash(&again), hash(&machine));
 }
+
+#[tokio::test]
+async fn a_replay_of_slow_entries_yields_after_each() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = open(&dir);
+    let slow_entry = |index| {
+        std::thread::sleep(Duration::from_nanos(APPLIED_FOR.0));
+        entry(1, index)
+    };
+    let (mut replay, mut polls) = (std::pin::pin!(machine.apply((1..=5).map(slow_entry))), 0);
+    let counted = std::future::poll_fn(|context| {
+        polls += 1;
+        replay.as_mut().poll(context)
+    });
+    assert_eq!((counted.await.unwrap().len(), polls), (5, 5));
+}
