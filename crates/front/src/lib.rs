@@ -31,9 +31,9 @@ pub use request::bounds;
 // The listeners for a process that replaces envoyproxy/ratelimit.
 pub use rls::emulation;
 pub use serve::{
-    BodyError, ClientHandler, Connection, Handler, Listener, ListenerOptions, RequestBody, ResponseBody,
-    ServerLimits, SocketError, SocketListener, admin_router, bind_dual_stack, bind_tcp, client_router,
-    http2_errors, refused_connections, serve,
+    BodyError, ClientHandler, Connection, Handler, Listener, ListenerOptions, RequestBody, ReservedPort,
+    ResponseBody, ServerLimits, SocketError, SocketListener, admin_router, bind_dual_stack, bind_tcp,
+    client_router, http2_errors, refused_connections, serve,
 };
 
 /// The former name of [`Authenticator`].

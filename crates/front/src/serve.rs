@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::Authenticator;
-pub use bind::{bind_dual_stack, bind_tcp};
+pub use bind::{ReservedPort, bind_dual_stack, bind_tcp};
 pub use handler::{ClientHandler, Handler, ResponseBody, admin_router, client_router};
 pub use http2::errors::http2_errors;
 pub use limits::ServerLimits;

@@ -8,7 +8,9 @@ use std::time::Duration;
 use leasehold_cluster::{Cluster, Count, SystemClock};
 use leasehold_front::emulation::Backend;
 use leasehold_front::events::EventKind;
-use leasehold_front::{AdminError, ClientHandler, ListenerOptions, Readiness, RulesStatus, admin_router};
+use leasehold_front::{
+    AdminError, ClientHandler, ListenerOptions, Readiness, ReservedPort, RulesStatus, admin_router,
+};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::RulesVersion;
 use leasehold_service::listeners::{self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener};
@@ -32,6 +34,9 @@ use crate::{StartOptions, clock};
 
 /// How often an idle standalone shard evicts counters that equal a fresh one.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a restarted node waits for its cluster's rules, before it answers from its cached ones without counting.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long shutdown waits for background tasks. They are then abandoned, so that a hung disk cannot block it.
 const BACKGROUND_STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -161,7 +166,10 @@ impl Node {
         rules: Arc<FileRules>,
     ) -> Result<Self, StartError> {
         let watch = RuleFileWatcher::new(Arc::clone(&rules));
-        let ports = Ports::bind(&config).await?;
+        let ports = Ports {
+            clients: bind("clients.listen", config.clients.listen).await?,
+            admin: bind("admin.listen", config.admin.listen).await?,
+        };
         // Set readiness first, so that connections already in the accept queue find a ready node.
         core.readiness_gate.set(Readiness::Ready);
         let node = Self::serve(&config, options, ports, &core, &security, (boot::node_info(&config), None));
@@ -185,9 +193,13 @@ impl Node {
         };
         let (config, security) = read_files(config, boot::security).await?;
         let (config, inputs) = read_files(config, read_startup_inputs).await?;
-        let ports = Ports::bind(&config).await?;
-        let mut member_config =
-            boot::cluster::member_config(&config, &cluster_config, &inputs, ports.clients.1);
+        // Until the node can decide, a refused connection sends a proxy to another one.
+        let bind_error =
+            |source| StartError::Bind { field: "clients.listen", addr: config.clients.listen, source };
+        let client_port = ReservedPort::bind(config.clients.listen).map_err(bind_error)?;
+        let client_addr = client_port.address().map_err(bind_error)?;
+        let admin = bind("admin.listen", config.admin.listen).await?;
+        let mut member_config = boot::cluster::member_config(&config, &cluster_config, &inputs, client_addr);
         member_config.credentials = security.credentials.clone().filter(|_| !cluster_config.peers.plaintext);
         if member_config.credentials.is_none() && !member_config.peers_listen.ip().is_loopback() {
             let addr = member_config.peers_listen;
@@ -203,12 +215,22 @@ impl Node {
         let core = Arc::new(core);
         usage::register_query_handler(&cluster, &core);
         let node_info = boot::cluster::node_info(&config, &cluster_config, &inputs, &cluster);
-        let control_watcher = ControlWatcher::new(
+        let mut control_watcher = ControlWatcher::new(
             cluster.clone(),
             rules,
             Arc::clone(&core.readiness_gate),
             inputs.initial_rules,
         );
+        if core.rules.cached.get().is_some() {
+            control_watcher.wait_for_rules(REJOIN_TIMEOUT).await;
+        }
+        let ports = match client_port.listen() {
+            Ok(listener) => Ports { clients: (listener, client_addr), admin },
+            Err(error) => {
+                cluster.shutdown().await;
+                return Err(bind_error(error));
+            }
+        };
         let broker = Broker::new(&core.authority, cluster_config.region.clone());
         let mut node = Self::serve(&config, options, ports, &core, &security, (node_info, broker));
         spawn_tracked(&node.background, control_watcher.run(node.stop.clone()));
@@ -428,15 +450,6 @@ impl Node {
             Err(CloseError) => tracing::warn!("stopped before everything in flight had finished"),
         }
         matches!(clients, Ok(0))
-    }
-}
-
-impl Ports {
-    async fn bind(config: &Config) -> Result<Self, StartError> {
-        Ok(Self {
-            clients: bind("clients.listen", config.clients.listen).await?,
-            admin: bind("admin.listen", config.admin.listen).await?,
-        })
     }
 }
 

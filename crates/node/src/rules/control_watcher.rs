@@ -11,7 +11,7 @@ use leasehold_control::{Command, Control, Reply};
 use leasehold_front::Readiness;
 use leasehold_service::ReadinessGate;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::rules::{ClusterRules, ConfiguredRules, RuleFileSync};
@@ -55,16 +55,26 @@ impl ControlWatcher {
         }
     }
 
+    /// Activates the cluster's rules, if they are known `within` this time. Call it before [`Self::run`].
+    pub(crate) async fn wait_for_rules(&mut self, within: Duration) {
+        let (mut phase, deadline) = (self.cluster.phase(), Instant::now() + within);
+        loop {
+            let now = phase.borrow_and_update().clone();
+            if self.refresh(now).await || Instant::now() >= deadline {
+                return;
+            }
+            if let Ok(Err(_)) = timeout(CATCH_UP_POLL, phase.changed()).await {
+                return;
+            }
+        }
+    }
+
     /// Runs until `stop`.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut phase = self.cluster.phase();
         loop {
             let now = phase.borrow_and_update().clone();
-            let readiness = self.update(now).await;
-            let ready = readiness == Readiness::Ready;
-            if self.readiness_gate.set(readiness) && ready {
-                tracing::info!(version = %self.rules.in_force().version(), "ready");
-            }
+            self.refresh(now).await;
             tokio::select! {
                 () = stop.cancelled() => break,
                 changed = phase.changed() => if changed.is_err() { break },
@@ -75,6 +85,16 @@ impl ControlWatcher {
                 }
             }
         }
+    }
+
+    /// Updates the node's rules and readiness, and returns whether it is ready.
+    async fn refresh(&mut self, phase: Phase) -> bool {
+        let readiness = self.update(phase).await;
+        let is_ready = readiness == Readiness::Ready;
+        if self.readiness_gate.set(readiness) && is_ready {
+            tracing::info!(version = %self.rules.in_force().version(), "ready");
+        }
+        is_ready
     }
 
     /// Proposes the missing initial rules. The node that bootstrapped the cluster may have had none configured.

@@ -348,7 +348,10 @@ async fn a_drained_node_causes_no_outage_and_restarts_with_its_counters() {
         let others: Vec<_> = (0..3).filter(|other| *other != index).collect();
         let user = format!("v{index}");
         assert_eq!([three.check(others[0], &user).await, three.check(others[1], &user).await], [200, 200]);
+        let started = tokio::time::Instant::now();
         three.start_node(index).await;
+        // Its port opens once it can decide.
+        assert!(started.elapsed() >= crate::node::REJOIN_TIMEOUT || three.check(index, &user).await == 200);
         three.ready().await;
     }
     let mut statuses = Vec::new();
