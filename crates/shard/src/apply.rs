@@ -28,6 +28,9 @@ const REFUSED_ELSEWHERE_DIVISOR: u32 = 8;
 /// The same for an acquire that only binds its id to a request (`Operation::Bind`). Those go to every shard,
 /// so one caller could otherwise fill them all.
 const BIND_DIVISOR: u32 = 2;
+/// From feature level 10, one in this many slots takes no denial that changes nothing, so that one key's refused flood
+/// cannot lock out the others' ids. The retry of such a denial is decided anew.
+const WITHOUT_DENIALS_DIVISOR: u32 = 4;
 
 /// An acquire that has been evaluated but not applied.
 pub(crate) struct EvaluatedAcquire {
@@ -112,8 +115,13 @@ impl Shard {
     fn caches_denial(&self, limits: &[LimitSpec], acquire: &Acquire, tenant: TenantId) -> bool {
         let is_refused_by_other_shard =
             acquire.demands.last().is_some_and(|last| last.operation(limits) == Operation::BindRefused);
-        let spare = self.bounds.replies_per_tenant_max / REFUSED_ELSEWHERE_DIVISOR;
-        acquire.remember_denial && (!is_refused_by_other_shard || self.replies.slots_used_by(tenant) < spare)
+        let (slots, used) = (self.bounds.replies_per_tenant_max, self.replies.slots_used_by(tenant));
+        let has_room = if is_refused_by_other_shard {
+            used < slots / REFUSED_ELSEWHERE_DIVISOR
+        } else {
+            used < slots - slots / WITHOUT_DENIALS_DIVISOR || !self.replication.has_feature_level_10()
+        };
+        acquire.remember_denial && has_room
     }
 
     fn acquire(&mut self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Reply {

@@ -93,7 +93,8 @@ impl Planner<'_> {
             }
             RequestKind::Acquire(mut demands) => apply(
                 self.own_limits(&mut demands)?,
-                Command::Acquire(Acquire { id: Some(id), remember_denial: true, demands }),
+                // Only a caller retries a denial. Its id has no session that the sidecar acknowledges.
+                Command::Acquire(Acquire { id: Some(id), remember_denial: settled.is_none(), demands }),
             ),
             RequestKind::Preview(mut demands) => {
                 Work::Preview(self.own_limits(&mut demands)?, Acquire { demands, ..Acquire::default() })

@@ -126,3 +126,18 @@ fn a_long_reply_counts_as_several_so_that_the_bound_is_one_of_bytes() {
     bench.one(secs(60), acquire_as(2, under_limits(5 * DECISIONS_PER_REPLY)));
     assert_eq!(held(&bench), 1, "all of the room is there again");
 }
+
+#[test]
+fn one_keys_refused_ids_leave_room_for_those_of_other_keys() {
+    let bounds = Bounds { replies_per_tenant_max: 8, ..Bounds::default() };
+    let mut shard = Shard::standalone(bounds);
+    let mut is_admitted = |seq, key| {
+        let commands = vec![acquire_as(seq, [take(key, 1)])];
+        acquired(
+            shard.apply(&Batch { limits: vec![bucket(1)], commands, ..Batch::default() }, START).remove(0),
+        )
+        .admitted
+    };
+    assert_eq!((0..20).filter(|&seq| is_admitted(seq, 1)).count(), 1);
+    assert!(is_admitted(20, 2) && is_admitted(21, 3));
+}

@@ -17,9 +17,14 @@ const TWO_RULES: &str =
     "{domain: d, limits: [{name: a, per: [user], limit: 1/day}, {name: b, limit: 9/day}]}";
 
 async fn start_node() -> Node {
+    start_node_with_room_for_ids(100).await
+}
+
+async fn start_node_with_room_for_ids(ids: u32) -> Node {
     let any = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
     let mut config = Config::dev(DevOptions { rules: None, clients: any, admin: any });
     config.counters.retry_window_seconds = WINDOW.as_secs();
+    config.counters.request_ids_per_domain_max = ids;
     let options = StartOptions { rule_source: RuleSource::Pushed, ..StartOptions::default() };
     let node = Node::start_with(config, options).await.expect("it starts");
     set_rules(&node, ONE_RULE).await;
@@ -103,4 +108,15 @@ async fn in_an_outage_a_client_charges_a_request_id_once_in_its_nodes_retry_wind
     assert_eq!(check_with_id(&client).await, (Verdict::Allowed, true));
     skip(WINDOW - LATE).await;
     assert_eq!(check_with_id(&client).await, (Verdict::OverLimit, true));
+}
+
+#[tokio::test]
+async fn a_client_without_ids_is_served_while_those_of_callers_fill_the_node() {
+    let node = start_node_with_room_for_ids(1).await;
+    let client = connect(&node).await;
+    assert_eq!(check_with_id(&client).await, (Verdict::Allowed, false));
+    for verdict in [Verdict::Allowed, Verdict::OverLimit] {
+        let answer = client.check("d", &[("user", "bob")], 1).await.expect("decided");
+        assert_eq!((answer.verdict, answer.degraded), (verdict, false));
+    }
 }
