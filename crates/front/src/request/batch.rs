@@ -19,6 +19,11 @@ const IN_FLIGHT_MAX: usize = 256;
 /// large batches would time out in those queues and be retried, and few would ever be answered.
 const TOTAL_IN_FLIGHT_MAX: usize = 512;
 
+/// The last permits are only for a batch's first few items in flight. Two large batches would otherwise hold all, and every
+/// other batch would take one commit for each item.
+const RESERVED_PERMITS: usize = TOTAL_IN_FLIGHT_MAX / 4;
+const FIRST_FEW: usize = 32;
+
 static PERMITS: Semaphore = Semaphore::const_new(TOTAL_IN_FLIGHT_MAX);
 
 /// Decides items until all results sum to [`BATCH_RESPONSE_LIMITS_MAX`] matched limits. Items in flight then still finish,
@@ -45,7 +50,9 @@ async fn decide_with_permits<T, F: Future<Output = T>>(
             if limits >= BATCH_RESPONSE_LIMITS_MAX {
                 break None;
             }
-            if in_flight.len() < IN_FLIGHT_MAX
+            let in_flight_max =
+                if permits.available_permits() > RESERVED_PERMITS { IN_FLIGHT_MAX } else { FIRST_FEW };
+            if in_flight.len() < in_flight_max
                 && let Ok(permit) = permits.try_acquire()
             {
                 break Some(permit);

@@ -67,6 +67,17 @@ async fn batches_share_the_permits_and_all_finish() {
     assert_eq!(*waiting.0.borrow(), (0, 30));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_small_batch_is_decided_at_once_beside_large_ones() {
+    let (permits, large, small) =
+        (Semaphore::new(TOTAL_IN_FLIGHT_MAX), Waiting::default(), Waiting::default());
+    let items = (0..10).map(|index| small.wait(index));
+    let decided =
+        decide_with_permits(&permits, items, no_matched_limits, || unreachable!("it is never full"));
+    tokio::join!(biased; decide_in(&permits, &large), decide_in(&permits, &large), decided);
+    assert_eq!(*small.0.borrow(), (0, 10));
+}
+
 #[tokio::test]
 async fn an_item_that_is_ready_at_once_holds_no_permit() {
     let permits = Semaphore::new(1);
