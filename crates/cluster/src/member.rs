@@ -27,6 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use leasehold_consensus::log::Log;
 use leasehold_consensus::transport::{Traffic, Transport};
+use leasehold_consensus::types::GroupId;
 use leasehold_control::Control;
 use leasehold_model::{Key, NodeId, RulesVersion, ShardId};
 use leasehold_observe::DurationsSnapshot;
@@ -215,6 +216,12 @@ impl Cluster {
     #[must_use]
     pub fn leads(&self, shard: ShardId) -> bool {
         self.0.services.get().is_some_and(|services| services.router.leads(shard))
+    }
+
+    /// Whether this node leads the control group.
+    #[must_use]
+    pub fn leads_control_group(&self) -> bool {
+        self.0.services.get().is_some_and(|services| services.runner.is_leader(GroupId::CONTROL))
     }
 
     /// Whether the counter's shard has this node's region as its home region, or has none.

@@ -17,6 +17,8 @@ use crate::clock;
 
 /// The pause after a failed attempt to remove expired overrides.
 const EXPIRY_RETRY: Duration = Duration::from_secs(1);
+/// Other nodes leave an expiry to the control group's leader for this long, because every attempt logs the domain's whole text.
+const FOLLOWER_EXPIRY_DELAY_MS: u64 = 500;
 /// The longest wait for an expiry, since the wall clock may be stepped meanwhile.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -73,16 +75,16 @@ impl RuleStore {
         .await
     }
 
-    /// Removes overrides as they expire. Every node tries, and one of them succeeds.
+    /// Removes overrides as they expire.
     pub(crate) async fn expire_overrides(self) {
         let mut changes = self.in_force().changes();
         loop {
             changes.mark_unchanged();
             let store = self.clone();
             let next = run_blocking(move || Ok(store.next_expiry())).await.ok().flatten();
-            let wait = next
-                .as_ref()
-                .map_or(EXPIRY_WAIT_MAX, |(at_ms, _)| Duration::from_millis(at_ms.saturating_sub(now_ms())));
+            let wait = next.as_ref().map_or(EXPIRY_WAIT_MAX, |(at_ms, _)| {
+                Duration::from_millis(at_ms.saturating_add(self.expiry_delay_ms()).saturating_sub(now_ms()))
+            });
             if let Some((_, domain)) = next.filter(|_| wait.is_zero()) {
                 // Every edit drops what has expired.
                 if let Err(error) = self.edit_overrides(&domain, "an expiry", Arc::new(|_, _| Ok(()))).await {
@@ -93,6 +95,13 @@ impl RuleStore {
             } else {
                 drop(timeout(wait.min(EXPIRY_WAIT_MAX), changes.changed()).await);
             }
+        }
+    }
+
+    fn expiry_delay_ms(&self) -> u64 {
+        match self {
+            Self::Cluster { cluster, .. } if !cluster.leads_control_group() => FOLLOWER_EXPIRY_DELAY_MS,
+            Self::Cluster { .. } | Self::Files(_) => 0,
         }
     }
 
