@@ -199,7 +199,7 @@ impl Machine for ControlMachine {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        control::encode_state(&self.control.snapshot(), self.control.refills())
+        encode_control(&self.control)
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), MachineError> {
@@ -213,6 +213,27 @@ impl Machine for ControlMachine {
     fn state_hash(&self) -> u64 {
         checksum(&self.snapshot())
     }
+
+    fn view(&self) -> Option<Box<dyn View>> {
+        Some(Box::new(ControlView(self.control.clone())))
+    }
+}
+
+/// A copy that shares the rules' texts, which can take many milliseconds to encode.
+struct ControlView(Control);
+
+impl View for ControlView {
+    fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
+        out.write_all(&encode_control(&self.0))
+    }
+
+    fn state_hash(&self) -> u64 {
+        checksum(&encode_control(&self.0))
+    }
+}
+
+fn encode_control(state: &Control) -> Vec<u8> {
+    control::encode_state(&state.snapshot(), state.refills())
 }
 
 /// Returns the factory for a node's state machines. Shards are limited by `bounds`. The control machine accepts entries up

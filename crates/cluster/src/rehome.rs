@@ -22,6 +22,7 @@ use leasehold_model::{Epoch, ShardId};
 use leasehold_placement::{NodeState, ShardMap, rehome};
 use leasehold_router::RequestError;
 use leasehold_shard::Bounds;
+use leasehold_task::block_in_place;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -184,16 +185,13 @@ impl Rehomer {
             return Ok(reply?);
         }
         sleep(SWITCH_TIME).await;
-        match async {
-            self.charge_targets(
-                &migration,
-                &self.compute_targets(&migration, Some(&copied)).await?,
-                Some(&copied),
-            )
-            .await
-        }
-        .await
-        {
+        let second_pass = async {
+            let targets = self.compute_targets(&migration, Some(&copied)).await?;
+            let charged = self.charge_targets(&migration, &targets, Some(&copied)).await;
+            block_in_place(|| drop((targets, copied)));
+            charged
+        };
+        match second_pass.await {
             Ok(()) => tracing::info!(regions = migration.regions(), "used quota is carried over"),
             Err(error) => tracing::warn!(%error, "usage during the last few seconds was not carried over"),
         }

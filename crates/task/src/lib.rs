@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{JoinError, JoinHandle};
 use tokio_util::task::TaskTracker;
 
@@ -65,6 +66,14 @@ pub async fn run_blocking<S: Send + Sync + 'static, T: Send + 'static>(
     }
 }
 
+/// As [`tokio::task::block_in_place`], for long work that borrows. A runtime with one thread has to wait for it.
+pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}
+
 /// As [`spawn`], for a task that is boxed already.
 ///
 /// # Panics
@@ -87,6 +96,16 @@ mod tests {
     async fn blocking_work_returns_its_result_or_its_panic() {
         assert_eq!(spawn_blocking(|| Box::new(7)).await.unwrap(), Box::new(7));
         assert!(spawn_blocking::<()>(|| panic!("on purpose")).await.unwrap_err().is_panic());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_beside_work_that_blocks_in_place() {
+        let (done, result) = std::sync::mpsc::channel();
+        let blocked = spawn(async move {
+            spawn(async move { done.send(7) });
+            assert_eq!(block_in_place(|| result.recv_timeout(std::time::Duration::from_secs(30))), Ok(7));
+        });
+        blocked.await.unwrap();
     }
 
     #[tokio::test]

@@ -179,3 +179,11 @@ fn a_standing_lease_its_usage_and_takeovers_survive_the_log_and_a_snapshot() {
     assert_eq!(restored.shard.standing(), direct.standing());
     assert_eq!(restored.shard.state_hash(), direct.state_hash());
 }
+
+#[test]
+fn the_control_state_has_a_view_with_its_bytes_and_hash() {
+    let machine = ControlMachine::new(FeatureLevels::SUPPORTED, &clock(5), watch::channel(Arc::default()).0);
+    let (view, mut bytes) = (machine.view().expect("it is encoded outside the lock"), Vec::new());
+    view.write(&mut bytes).unwrap();
+    assert_eq!((bytes, view.state_hash()), (machine.snapshot(), machine.state_hash()));
+}

@@ -2,7 +2,8 @@
 //! usage to the *targets*, the counters that replace them. It runs once before the control group switches to
 //! the new keys, and once after.
 //!
-//! A migration is also called *rehoming*, and the [`Rehomer`] runs it.
+//! A migration is also called *rehoming*, and the [`Rehomer`] runs it. Its node also serves checks, so every pass over all
+//! counters leaves the runtime.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,9 +12,9 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt as _};
 use leasehold_consensus::types::GroupId;
 use leasehold_limit::{Operation, TokenRequest};
-use leasehold_model::{Key, Nanos, ShardId, TenantId};
+use leasehold_model::{Key, Nanos, ShardId, Stamp, TenantId};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply, Reset};
-use leasehold_task::spawn_blocking;
+use leasehold_task::{block_in_place, spawn_blocking};
 use leasehold_wire::snapshot::decode_snapshot;
 use tokio::time::Instant;
 
@@ -44,8 +45,9 @@ impl Rehomer {
     ) -> Result<Targets, RehomeError> {
         // A target whose sources are gone by the second pass inherits nothing.
         let earlier = copied.into_iter().flat_map(|copied| copied.iter());
-        let mut targets: Targets =
-            earlier.map(|(&key, target)| (key, Target::new(target.spec.clone()))).collect();
+        let mut targets: Targets = block_in_place(|| {
+            earlier.map(|(&key, target)| (key, Target::new(target.spec.clone()))).collect()
+        });
         let (mut counter_counts, mut found) = (CounterCounts::new(), Vec::new());
         for shard in migration.shards.iter() {
             let bytes = self.state(shard).await?;
@@ -77,18 +79,8 @@ impl Rehomer {
             (targets, counter_counts, found) = added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
         }
         if copied.is_none() {
-            self.check_room(migration, &targets, counter_counts)?;
-            let mut stale = Vec::new();
-            for (counter, is_stale_copy, at) in found {
-                // A copy that only lags is kept, because a concurrent migration may rely on it.
-                match targets.get_mut(&counter.key) {
-                    Some(target) if !is_stale_copy || target.begins_with(&counter, at) => {
-                        target.leftover = Some(counter)
-                    }
-                    Some(_) | None => stale.extend(is_stale_copy.then_some(counter.key)),
-                }
-            }
-            self.reset(migration, stale).await?;
+            block_in_place(|| self.check_room(migration, &targets, counter_counts))?;
+            self.reset(migration, block_in_place(|| keep_leftovers(&mut targets, found))).await?;
         }
         Ok(targets)
     }
@@ -148,18 +140,9 @@ impl Rehomer {
         targets: &Targets,
         copied: Option<&Targets>,
     ) -> Result<(), RehomeError> {
-        let mut by_shard = BTreeMap::<ShardId, Vec<(Key, &Target)>>::new();
-        for (&key, target) in targets {
-            if copied
-                .and_then(|copied| copied.get(&key))
-                .is_none_or(|copied| copied.sources != target.sources)
-            {
-                by_shard.entry(migration.shards.of(key)).or_default().push((key, target));
-            }
-        }
+        let by_shard = block_in_place(|| changed_by_shard(migration, targets, copied));
         let mut writes = Vec::new();
-        for (&shard, targets) in &mut by_shard {
-            targets.sort_unstable_by_key(|(key, _)| key.low);
+        for (&shard, targets) in &by_shard {
             for chunk in chunks_of_families(targets) {
                 writes.push(async move {
                     self.write_chunk(migration, chunk, copied).await.ok_or(RehomeError::Write(shard))
@@ -208,6 +191,38 @@ impl Rehomer {
         let replies = self.router.propose(batch, deadline).await.ok()?;
         replies.iter().all(|reply| matches!(reply, Reply::Acquired(_))).then_some(())
     }
+}
+
+/// Notes the counters that were found at the targets' keys, each with whether it is stale and when it was read. Returns those
+/// to reset.
+fn keep_leftovers(targets: &mut Targets, found: Vec<(Arc<Counter>, bool, Stamp)>) -> Vec<Key> {
+    let mut stale = Vec::new();
+    for (counter, is_stale_copy, at) in found {
+        // A copy that only lags is kept, because a concurrent migration may rely on it.
+        match targets.get_mut(&counter.key) {
+            Some(target) if !is_stale_copy || target.begins_with(&counter, at) => {
+                target.leftover = Some(counter)
+            }
+            Some(_) | None => stale.extend(is_stale_copy.then_some(counter.key)),
+        }
+    }
+    stale
+}
+
+/// The targets whose sources differ from those in `copied`, sorted by the low half of their keys.
+fn changed_by_shard<'a>(
+    migration: &Migration,
+    targets: &'a Targets,
+    copied: Option<&Targets>,
+) -> BTreeMap<ShardId, Vec<(Key, &'a Target)>> {
+    let mut by_shard = BTreeMap::<_, Vec<_>>::new();
+    for (&key, target) in targets {
+        if copied.and_then(|copied| copied.get(&key)).is_none_or(|copied| copied.sources != target.sources) {
+            by_shard.entry(migration.shards.of(key)).or_default().push((key, target));
+        }
+    }
+    by_shard.values_mut().for_each(|targets| targets.sort_unstable_by_key(|(key, _)| key.low));
+    by_shard
 }
 
 /// What a pass does to the targets, given a peek at each.

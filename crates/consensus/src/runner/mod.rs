@@ -42,6 +42,7 @@ use tokio::sync::{Notify, Semaphore, broadcast, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::blocking::blocking;
 use crate::clock;
 use crate::election::Timing;
 use crate::log::{self, Change, Log};
@@ -49,7 +50,7 @@ use crate::machine::{Answer, Machine};
 use crate::transport::Transport;
 use crate::types::{GroupId, Proposal};
 use group::{Group, IfEmpty};
-use snapshots::sync_dir;
+use snapshots::{remove_dir_gradually, sync_dir};
 
 // `store_founded` is a former name.
 pub use bootstrap::{store_initial_replica, store_initial_replica as store_founded};
@@ -424,17 +425,25 @@ impl Inner {
     async fn remove(&self, group: GroupId) -> io::Result<()> {
         let Some(removed) = self.groups.write().remove(&group) else { return Ok(()) };
         removed.stop().await;
-        fs::rename(self.config.group_dir(group), self.config.dir.join(format!("{group}.{REMOVED}")))?;
-        sync_dir(&self.config.dir)?;
-        self.finish_removals().await
+        let (from, to) = (self.config.group_dir(group), self.config.dir.join(format!("{group}.{REMOVED}")));
+        self.change_files(move || fs::rename(from, to)).await?;
+        self.finish_removals().await?;
+        // Its tasks have usually ended by now, so this frees its state.
+        blocking(move || drop(removed)).await.map_err(io::Error::other)
+    }
+
+    /// Makes a durable change to the groups' directory, on a blocking thread.
+    async fn change_files(&self, change: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+        let dir = self.config.dir.clone();
+        blocking(move || change().and_then(|()| sync_dir(&dir))).await.map_err(io::Error::other)?
     }
 
     /// The caller holds `add_remove_lock`.
     async fn create(self: &Arc<Self>, group: GroupId, if_empty: IfEmpty<'_>) -> Result<(), CreateError> {
         // An unfinished removal of this group would later clear the new replica's log.
         self.finish_removals().await?;
-        fs::create_dir_all(self.config.group_dir(group))?;
-        sync_dir(&self.config.dir)?;
+        let dir = self.config.group_dir(group);
+        self.change_files(move || fs::create_dir_all(dir)).await?;
         self.start(group, if_empty).await
     }
 
@@ -496,6 +505,7 @@ impl Inner {
     /// Removes what is left of groups whose removal has begun.
     async fn finish_removals(&self) -> io::Result<()> {
         fs::create_dir_all(&self.config.dir)?;
+        let mut removed = Vec::new();
         for entry in fs::read_dir(&self.config.dir)? {
             let entry = entry?;
             let name = entry.file_name();
@@ -509,10 +519,10 @@ impl Inner {
                         error,
                     )
                 })?;
-                fs::remove_dir_all(entry.path())?;
+                removed.push(entry.path());
             }
         }
-        sync_dir(&self.config.dir)
+        self.change_files(move || removed.iter().try_for_each(|dir| remove_dir_gradually(dir))).await
     }
 }
 

@@ -267,6 +267,16 @@ pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
+/// Removes a group's directory without stalling the log.
+pub(super) fn remove_dir_gradually(dir: &Path) -> io::Result<()> {
+    let snapshots = SnapshotDir::new(dir.to_owned());
+    snapshots
+        .indexes()?
+        .into_iter()
+        .try_for_each(|index| removal::remove_gradually(&snapshots.path(index)))?;
+    fs::remove_dir_all(dir)
+}
+
 /// Removes a file if it is there.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {

@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 
 use leasehold_front::AdminError;
 
+/// The Raft log shares the device, and its syncs would wait for one large flush.
+const SYNC_EVERY_BYTES: usize = 512 << 10;
+
 /// A file could not be written or removed.
 #[derive(Debug, thiserror::Error)]
 #[error("{action} {path}: {source}")]
@@ -64,7 +67,12 @@ fn replace(path: &Path, temp_path: &Path, text: &str) -> io::Result<()> {
         check_writable(path)?;
         file.set_permissions(old.permissions())?;
     }
-    file.write_all(text.as_bytes())?;
+    for (written, chunk) in text.as_bytes().chunks(SYNC_EVERY_BYTES).enumerate() {
+        if written > 0 {
+            file.sync_data()?;
+        }
+        file.write_all(chunk)?;
+    }
     file.sync_all()?;
     fs::rename(temp_path, path)?;
     File::open(folder(path))?.sync_all()

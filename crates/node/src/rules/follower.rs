@@ -12,6 +12,7 @@ use leasehold_cluster::{Cluster, MemberQuery, Phase};
 use leasehold_control::{Command, Control, Refusal, Reply, RulesChange};
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleError, StoredOverrides, join_documents};
+use leasehold_model::RulesVersion;
 use leasehold_wire::peer::{RuleFilesDigest, StatsRequest};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -68,10 +69,17 @@ impl RuleFileSync {
                 (Arc::clone(&self), Arc::clone(&control), Arc::clone(&in_force), last.take());
             last = leasehold_task::spawn_blocking(move || this.read(before, &state, &status)).await.ok();
             let Some(Reading { rules: Ok(rules), .. }) = &last else { continue };
-            if changes(&control, rules).is_empty() {
+            let (wanted, state) = (rules.clone(), Arc::clone(&control));
+            // This compares all rules, and may parse thousands of overrides.
+            let Ok(changes) =
+                leasehold_task::spawn_blocking(move || changes_with_overrides(&state, &wanted)).await
+            else {
+                continue;
+            };
+            if changes.is_empty() {
                 self.has_synced.store(true, Ordering::Relaxed);
                 polls_out_of_sync = 0;
-            } else if let Err(reason) = self.propose(&cluster, &control, rules).await {
+            } else if let Err(reason) = self.propose(&cluster, control.rules_version(), changes).await {
                 polls_out_of_sync = polls_out_of_sync.wrapping_add(1);
                 if polls_out_of_sync.is_multiple_of(POLLS_PER_WARNING) {
                     tracing::warn!(reason, "this node's rule files are still not in force");
@@ -105,12 +113,12 @@ impl RuleFileSync {
         reading
     }
 
-    /// Changes the cluster's rules to `rules`, one domain at a time, if a majority of the nodes has the same files.
+    /// Makes the changes, one domain at a time, if a majority of the nodes has the same files.
     async fn propose(
         &self,
         cluster: &Cluster,
-        control: &Control,
-        rules: &ConfiguredRules,
+        mut expected: RulesVersion,
+        changes: Vec<DomainChange>,
     ) -> Result<(), String> {
         // `Figures` is the query for a node's statistics. Its reply includes the digest.
         let others =
@@ -122,12 +130,9 @@ impl RuleFileSync {
         if votes <= nodes / 2 {
             return Err(format!("{votes} of {nodes} nodes have them, and a majority is needed"));
         }
-        let mut expected = control.rules_version();
-        for (domain, text) in changes(control, rules) {
-            let stored =
-                StoredOverrides::of(control.rules().get(&domain).map_or("", |current| &current.text));
-            let text = text.map(|text| stored.append_to(&text)).transpose()?.map(Arc::from);
-            let change = RulesChange { domain, text, expected: Some(expected), by: "the rule files".into() };
+        for (domain, text) in changes {
+            let change =
+                RulesChange { domain, text: text?, expected: Some(expected), by: "the rule files".into() };
             let reply = cluster.command(Command::Rules(change), Instant::now() + COMMIT_TIMEOUT).await;
             match reply.map_err(|error| error.to_string())? {
                 Reply::Rules(version) => expected = version,
@@ -146,10 +151,23 @@ fn digest(rules: &ConfiguredRules) -> RuleFilesDigest {
     RuleFilesDigest::new(NO_SECRET.domain(&text).to_bytes())
 }
 
+/// A domain and its new text, or the reason why its overrides do not fit.
+type DomainChange = (Arc<str>, Result<Option<Arc<str>>, String>);
+
+/// The [`changes`], each with the overrides that its domain has stored.
+fn changes_with_overrides(control: &Control, rules: &ConfiguredRules) -> Vec<DomainChange> {
+    let with_overrides = |(domain, text): (Arc<str>, Option<Arc<str>>)| {
+        let stored = StoredOverrides::of(control.rules().get(&domain).map_or("", |current| &current.text));
+        (domain, text.map(|text| stored.append_to(&text).map(Arc::from)).transpose())
+    };
+    changes(control, rules).into_iter().map(with_overrides).collect()
+}
+
 /// Each domain that differs, with its new text. Removals come first, to make room at the bound on domains.
 fn changes(control: &Control, rules: &ConfiguredRules) -> Vec<(Arc<str>, Option<Arc<str>>)> {
     let (current, wanted) = (control.rules(), rules.texts());
-    let without_file = current.iter().filter(|(domain, _)| wanted.iter().all(|(name, _)| name != *domain));
+    let without_file =
+        current.iter().filter(|(domain, _)| wanted.binary_search_by_key(domain, |(name, _)| name).is_err());
     // A domain with stored overrides is emptied, not removed, so that they survive until its file
     // returns.
     let removed = without_file.map(|(name, current)| {
