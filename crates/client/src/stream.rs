@@ -17,6 +17,7 @@ mod pending;
 mod picker;
 mod queues;
 mod reachability;
+mod reconnect;
 mod rules;
 mod status;
 
@@ -151,7 +152,7 @@ impl NodeStream {
                 biased;
                 () = stop.cancelled() => {}
                 () = direct::run(&running) => {}
-                () = connection::run(&running) => {}
+                () = reconnect::run(&running) => {}
                 () = tokio::task::unconstrained(running.expire()) => {}
             }
         }));

@@ -1,9 +1,9 @@
-//! The reconnect loop and the life of one connection: handshake, sending requests, receiving responses and rules.
+//! The life of one connection: handshake, sending requests, receiving responses and rules.
 //!
 //! Invariant: no request is sent before the node's `Welcome`, or beyond its in-flight limit. The way a connection ends
 //! does not show whether its requests were applied.
 
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,12 @@ use leasehold_wire::lease::{
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use super::Shared;
-use super::backoff::Backoff;
-use super::failover::{connect_to_next, find_better_node};
+use super::failover::find_better_node;
 use super::network::{OpenError, Responses};
 use super::pending::Responder;
 use super::picker::NodePicker;
@@ -33,13 +32,6 @@ use super::queues::StreamChoice;
 use super::rules::{AssemblyError, KnownRules, RuleSetAssembler, activate_if_newer};
 use super::status::count;
 
-/// Attempts without a pause after a planned stop, or after losing a stable connection. Any pause would cost checks their deadline,
-/// and a load balancer may choose the same node again.
-const IMMEDIATE_ATTEMPTS: u32 = 2;
-/// A connection is stable after this long, so that a node that ends every stream causes no busy loop.
-const STABLE_AFTER: Duration = Duration::from_millis(500);
-/// Between further attempts.
-const RECONNECT_BACKOFF: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(2);
 /// Covers both connecting and the `Hello`/`Welcome` exchange.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A request unanswered for this long ends its connection and is resent on the next. It exceeds the node's own retry
@@ -52,7 +44,7 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_millis(200);
 const DIRECT_IDLE_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for outstanding responses when either side shuts down.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same at a node that is not ready, and may answer only at a request's deadline. New requests wait meanwhile.
+/// The same at a node that is not ready, and may answer only at a request's deadline.
 const UNREADY_DRAIN_TIMEOUT: Duration = Duration::from_millis(10);
 /// The minimum interval between reports of sampled keys.
 const SAMPLE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -115,7 +107,7 @@ impl From<OpenError> for Ended {
 
 impl Ended {
     /// Whether the same address may work again, perhaps for another node, so that there is no reason to leave its region.
-    const fn is_transient(&self) -> bool {
+    pub(super) const fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::ClosedByNode | Self::Status(_) | Self::NoOwner | Self::NewIdentity | Self::GoAway
@@ -137,67 +129,6 @@ fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     text
 }
 
-/// Keeps the primary stream connected until shutdown.
-pub(super) async fn run(shared: &Arc<Shared>) {
-    let mut picker = NodePicker::new(shared.config.region.clone(), shared.config.addresses.len());
-    let mut backoff = Backoff::new(RECONNECT_BACKOFF);
-    let mut next: Option<Connection<'_>> = None;
-    // A connection to another region, which waits while local addresses are tried.
-    let mut remote = None;
-    // A node that was just left because it reaches no owner. It would answer a handshake first.
-    let mut without_owner = None;
-    let mut immediate_attempts = 0;
-    loop {
-        let (index, connected) = match next.take() {
-            Some(connection) => (connection.index, Ok(connection)),
-            None => connect_to_next(shared, &mut picker, without_owner).await,
-        };
-        let ended;
-        match connected {
-            Ok(connection) if picker.accept_handshake(index, &connection.welcome.region) => {
-                backoff.reset();
-                remote = None;
-                let began = Instant::now();
-                (ended, next) = connection.serve_primary(&mut picker).await;
-                if began.elapsed() >= STABLE_AFTER || matches!(ended, Ended::GoAway | Ended::NewIdentity) {
-                    immediate_attempts = IMMEDIATE_ATTEMPTS;
-                }
-                if !ended.is_transient() {
-                    picker.mark_failed(index);
-                }
-            }
-            Ok(connection) => {
-                remote = Some(connection);
-                continue;
-            }
-            Err(failed) => {
-                picker.mark_failed(index);
-                (ended, next) = (failed, remote.take());
-            }
-        }
-        shared.pending.lock().requeue_after_disconnect(StreamChoice::Primary);
-        shared.status.disconnected(&ended.to_string());
-        if matches!(ended, Ended::Bye) {
-            return;
-        }
-        let address = &shared.config.addresses[index];
-        without_owner = matches!(ended, Ended::NoOwner).then_some(index);
-        if shared.status.should_warn() || without_owner.is_some() {
-            tracing::warn!(%address, reason = %ended, "no connection to a node; retrying");
-        } else {
-            tracing::debug!(%address, reason = %ended, "no connection to a node");
-        }
-        if shared.closing.is_cancelled() && shared.pending.lock().open_count() == 0 {
-            return;
-        }
-        if immediate_attempts > 0 {
-            immediate_attempts -= 1;
-        } else if next.is_none() {
-            sleep(backoff.next(shared.random())).await;
-        }
-    }
-}
-
 /// What a stream is opened for.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Role {
@@ -216,7 +147,7 @@ struct Step {
 pub(super) struct Connection<'a> {
     shared: &'a Arc<Shared>,
     /// Index into the configured addresses.
-    index: usize,
+    pub(super) index: usize,
     welcome: Welcome,
     /// Cancelled once the node has said that it is not ready. Only a new stream shows that it is again.
     not_ready: CancellationToken,
@@ -304,7 +235,7 @@ fn hello(shared: &Shared) -> Hello {
 
 impl<'a> Connection<'a> {
     /// Serves the primary stream until it ends. If a better node is found first, returns the connection to that too.
-    async fn serve_primary(mut self, picker: &mut NodePicker) -> (Ended, Option<Self>) {
+    pub(super) async fn serve_primary(&mut self, picker: &mut NodePicker) -> (Ended, Option<Self>) {
         self.record_connected(picker.is_remote());
         let (shared, node, not_ready) = (self.shared, self.node(), self.not_ready.clone());
         // Each node has its own view of the leaders, and older versions send none.
@@ -348,6 +279,11 @@ impl Connection<'_> {
 
     pub(super) fn is_ready(&self) -> bool {
         !self.not_ready.is_cancelled()
+    }
+
+    /// Whether it has ended as the primary stream, and is still open for the answers that it owes.
+    pub(super) const fn is_leaving(&self) -> bool {
+        matches!(self.draining, Some((_, Ended::Unneeded)))
     }
 
     pub(super) fn region(&self) -> &str {
@@ -433,15 +369,23 @@ impl Connection<'_> {
         if !is_primary && (is_closing || now >= self.sent_at + DIRECT_IDLE_MAX) {
             self.draining.get_or_insert((now + DRAIN_TIMEOUT, Ended::Unneeded));
         }
+        // The caller passes the connection on, as one that is leaving.
+        if is_primary
+            && let Some((_, reason)) = &mut self.draining
+            && !matches!(reason, Ended::Bye)
+        {
+            return ControlFlow::Break(std::mem::replace(reason, Ended::Unneeded));
+        }
         if self.draining.is_some() {
             pending.queues.close(via);
         }
         let queue = pending.queues.of(via);
-        let (waits_since, wait_max) = if is_primary {
+        let (waits_since, wait_max) = match via {
             // Requests are mostly sent in the order of their serial numbers, which key this map.
-            (queue.in_flight.values().next().copied(), RESPONSE_TIMEOUT)
-        } else {
-            (queue.silent_since, SILENCE_MAX)
+            StreamChoice::Primary | StreamChoice::Leaving(_) => {
+                (queue.in_flight.values().next().copied(), RESPONSE_TIMEOUT)
+            }
+            StreamChoice::Direct(_) => (queue.silent_since, SILENCE_MAX),
         };
         let has_unsent = !queue.unsent.is_empty() && queue.in_flight.len() < self.asks_max;
         drop(pending);
@@ -466,6 +410,8 @@ impl Connection<'_> {
     fn handle_response(&mut self, via: StreamChoice, response: StreamResponse) -> Result<(), Ended> {
         match response {
             StreamResponse::Answers(answers) => self.answered(via, answers)?,
+            // They could replace those of the new primary stream.
+            StreamResponse::Rules(_) | StreamResponse::ShardLeaders(_) if via != StreamChoice::Primary => {}
             StreamResponse::Rules(part) => {
                 if let Some(set) = self.assembler.add(part)? {
                     self.activate_rules(set);

@@ -4,6 +4,7 @@
 //! the primary one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,10 +23,12 @@ const DETOURS_MIN: u32 = 64;
 const DETOURS_WITHIN: Duration = Duration::from_secs(1);
 
 /// One of a sidecar's streams.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StreamChoice {
     Primary,
     Direct(NodeId),
+    /// A former primary stream that only awaits its answers, by the tag of its first request in flight.
+    Leaving(u64),
 }
 
 /// The requests of one stream, by tag: the serial number that a response echoes.
@@ -58,7 +61,7 @@ pub(super) struct Abandoned {
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     pub(super) primary: Queue,
-    direct: BTreeMap<NodeId, Queue>,
+    others: BTreeMap<StreamChoice, Queue>,
     /// Each shard's leader, according to the node of the primary stream.
     leaders: Vec<Option<NodeId>>,
     /// Checks that lacked a direct stream, and when the first of them came.
@@ -71,7 +74,7 @@ impl Queues {
     /// The stream for a check of one counter.
     pub(super) fn route(&mut self, key: Key, now: Instant) -> StreamChoice {
         let Some(leader) = self.leader(key) else { return StreamChoice::Primary };
-        let Some(queue) = self.direct.get(&leader) else {
+        let Some(queue) = self.others.get(&StreamChoice::Direct(leader)) else {
             self.count_detour(now);
             return StreamChoice::Primary;
         };
@@ -83,12 +86,14 @@ impl Queues {
     pub(super) fn of(&mut self, via: StreamChoice) -> &mut Queue {
         match via {
             StreamChoice::Primary => &mut self.primary,
-            StreamChoice::Direct(node) => self.direct.get_mut(&node).expect("a direct stream has its queue"),
+            StreamChoice::Direct(_) | StreamChoice::Leaving(_) => {
+                self.others.get_mut(&via).expect("a stream has its queue")
+            }
         }
     }
 
     pub(super) fn all(&mut self) -> impl Iterator<Item = &mut Queue> {
-        std::iter::once(&mut self.primary).chain(self.direct.values_mut())
+        std::iter::once(&mut self.primary).chain(self.others.values_mut())
     }
 
     pub(super) fn set_leaders(&mut self, leaders: Vec<Option<NodeId>>) {
@@ -97,10 +102,20 @@ impl Queues {
 
     /// Routes the node's checks to a new direct stream, if it leads a shard and has none.
     pub(super) fn open_direct(&mut self, node: NodeId) -> Option<StreamChoice> {
-        (self.leaders.contains(&Some(node)) && !self.direct.contains_key(&node)).then(|| {
-            self.direct.insert(node, Queue::default());
-            StreamChoice::Direct(node)
+        let via = StreamChoice::Direct(node);
+        (self.leaders.contains(&Some(node)) && !self.others.contains_key(&via)).then(|| {
+            self.others.insert(via, Queue::default());
+            via
         })
+    }
+
+    /// Moves the primary stream's requests in flight to a queue of their own, so that the next primary stream need not wait
+    /// for them. `None` if it has none.
+    pub(super) fn leave_primary(&mut self) -> Option<StreamChoice> {
+        let via = StreamChoice::Leaving(*self.primary.in_flight.keys().next()?);
+        let (in_flight, abandoned) = (take(&mut self.primary.in_flight), take(&mut self.primary.abandoned));
+        self.others.insert(via, Queue { in_flight, abandoned, ..Queue::default() });
+        Some(via)
     }
 
     /// Stops sending on a direct stream, and moves its unsent requests to the primary one.
@@ -108,7 +123,7 @@ impl Queues {
         if via != StreamChoice::Primary {
             let queue = self.of(via);
             queue.is_closing = true;
-            let unsent = std::mem::take(&mut queue.unsent);
+            let unsent = take(&mut queue.unsent);
             self.primary.unsent.extend(unsent);
             self.primary.wake.notify_one();
         }
@@ -118,17 +133,15 @@ impl Queues {
     pub(super) fn requeue_after_disconnect(&mut self, via: StreamChoice, open: impl Fn(u64) -> bool) {
         self.close(via);
         let queue = self.of(via);
-        let in_flight = std::mem::take(&mut queue.in_flight);
+        let in_flight = take(&mut queue.in_flight);
         queue.abandoned.clear();
         (queue.settled_below, queue.silent_since, queue.overdue_since) = (0, None, None);
         self.primary.unsent.extend(in_flight.into_keys().filter(|&tag| open(tag)));
-        if let StreamChoice::Direct(node) = via {
-            self.direct.remove(&node);
-        }
+        self.others.remove(&via);
     }
 
     pub(super) fn direct_streams(&self) -> usize {
-        self.direct.len()
+        self.others.keys().filter(|via| matches!(via, StreamChoice::Direct(_))).count()
     }
 
     fn leader(&self, key: Key) -> Option<NodeId> {

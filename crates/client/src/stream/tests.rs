@@ -421,7 +421,7 @@ async fn a_node_of_a_level_that_was_not_offered_is_left() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_is_left_for_another_after_its_answers() {
+async fn a_node_that_stops_is_left_at_once_and_its_answers_are_still_read() {
     let (mut first, mut second) = (ScriptedNode::start().await, ScriptedNode::start().await);
     let stream = connect_to(&[&first, &second]);
     let mut wallet = LeaseRequester::of(&stream);
@@ -437,11 +437,11 @@ async fn a_node_that_stops_is_left_for_another_after_its_answers() {
     server.grant(asks[0].tag, 1).await;
     assert_eq!(wallet.granted().await, (0, 1));
     wallet.ask([2]);
-    assert!(server.is_quiet().await, "nothing new is asked of it");
+    let (mut next, _) = other.accept_with_in_flight_max(8).await;
+    assert_eq!(next.receive_asks().await.asks.iter().map(|ask| ask.id.seq).collect::<Vec<_>>(), [2]);
     server.grant(tag, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
-    let (mut server, _) = other.accept_with_in_flight_max(8).await;
-    assert_eq!(server.receive_asks().await.asks[0].id.seq, 2);
+    with_timeout(server.responses.closed()).await;
 }
 
 #[tokio::test]
