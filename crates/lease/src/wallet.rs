@@ -426,10 +426,13 @@ impl<L: Clone> Wallet<L> {
 
     /// Runs the timers that are due at `now`.
     pub fn handle_timeout(&mut self, now: BootTime) {
-        while let Some(&(due, key)) = self.timers.first() {
-            if due > now {
-                break;
-            }
+        self.handle_first_timeouts(now, usize::MAX);
+    }
+
+    /// As [`Self::handle_timeout`], for at most `keys_max` keys. At the end of a window, all its cached denials are due.
+    pub fn handle_first_timeouts(&mut self, now: BootTime, keys_max: usize) {
+        for _ in 0..keys_max {
+            let Some(&(_, key)) = self.timers.first().filter(|&&(due, _)| due <= now) else { break };
             self.run_due_work(key, now);
         }
         self.replies.drop_expired(now);

@@ -18,6 +18,8 @@ use crate::{LeaseError, Upstream, UpstreamAnswer};
 
 /// Responses handled before timers are checked again.
 const ANSWERS_MAX: usize = 1_024;
+/// Keys of each stripe whose timers run before other tasks get their turn.
+const TIMERS_MAX: usize = 8;
 /// Bounds the delay after a suspend, during which the boot-time clock advances but tokio's timers may not.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
@@ -43,7 +45,12 @@ pub(super) async fn run<U: Upstream>(
         for answer in answers.drain(..) {
             shared.handle_response(&answer);
         }
-        shared.fire_timers();
+        while shared.fire_timers() {
+            tokio::task::yield_now().await;
+            if !answered.is_empty() || notices.as_ref().is_some_and(|notices| !notices.is_empty()) {
+                break;
+            }
+        }
     }
 }
 
@@ -58,13 +65,16 @@ impl<U: Upstream> Shared<U> {
         Duration::from_nanos(due.saturating_sub(self.clock.boot().0)).min(SLEEP_MAX)
     }
 
-    fn fire_timers(&self) {
-        let now = self.clock.boot();
+    /// Returns whether further timers are due.
+    fn fire_timers(&self) -> bool {
+        let (now, mut has_more) = (self.clock.boot(), false);
         for (number, stripe) in self.stripes.iter().enumerate() {
             if stripe.due() <= now {
-                self.with_stripe(number, now, |state| state.wallet.handle_timeout(now));
+                self.with_stripe(number, now, |state| state.wallet.handle_first_timeouts(now, TIMERS_MAX));
+                has_more |= stripe.due() <= now;
             }
         }
+        has_more
     }
 
     fn handle_response(&self, answer: &UpstreamAnswer) {

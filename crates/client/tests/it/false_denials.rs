@@ -209,3 +209,21 @@ async fn a_timeout_during_a_recall_does_not_fail_open() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn other_tasks_run_while_a_windows_cached_denials_end() {
+    let world =
+        World::new("  - { name: r, per: [user], limit: 1/min, algorithm: fixed_window }", Faults::default());
+    let client = world.client(1);
+    for user in (0..4_000).flat_map(|user| [user; 2]) {
+        check(&client, &user.to_string()).await;
+    }
+    let mut keys = client.counts().keys;
+    assert!(keys > 2_000, "{keys}");
+    for _ in 0..600 {
+        tokio::time::advance(Duration::from_millis(200)).await;
+        let before = std::mem::replace(&mut keys, client.counts().keys);
+        assert!(before - keys < 2_000, "{before} keys became {keys} in one step");
+    }
+    assert_eq!(keys, 0);
+}
