@@ -20,7 +20,16 @@ impl Permits {
     }
 
     pub(crate) fn try_acquire(&self) -> Option<Permit> {
-        let taken = self.0.fetch_update(Relaxed, Relaxed, |taken| (taken < PERMITS_MAX).then_some(taken + 1));
+        self.try_acquire_below(PERMITS_MAX)
+    }
+
+    /// Leaves the other half to others.
+    pub(crate) fn try_acquire_from_half(&self) -> Option<Permit> {
+        self.try_acquire_below(PERMITS_MAX / 2)
+    }
+
+    fn try_acquire_below(&self, bound: usize) -> Option<Permit> {
+        let taken = self.0.fetch_update(Relaxed, Relaxed, |taken| (taken < bound).then_some(taken + 1));
         taken.is_ok().then(|| Permit(Arc::clone(&self.0)))
     }
 }

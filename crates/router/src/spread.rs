@@ -174,8 +174,11 @@ impl<H: Host> Router<H> {
         DividedAmongShares::new(limits, acquire, || self.host().control().share_map()).map(Box::new)
     }
 
-    fn multi_shard_permit(&self) -> Result<Permit, RequestError> {
-        self.0.multi_shard_permits.try_acquire().ok_or_else(|| {
+    /// Reports get here once their own permits are taken. While a shard is down, sidecars repeat enough of them to take
+    /// those of all checks too.
+    fn multi_shard_permit(&self, has_report: bool) -> Result<Permit, RequestError> {
+        let permits = &self.0.multi_shard_permits;
+        (if has_report { permits.try_acquire_from_half() } else { permits.try_acquire() }).ok_or_else(|| {
             self.0.meters.count(Count::Overloaded);
             RequestError::Overloaded
         })
@@ -194,7 +197,8 @@ impl<H: Host> Router<H> {
         {
             return Ok(vec![Box::pin(self.run_check(batch, acquire, shards, deadline)).await?]);
         }
-        self.run_across_shards(batch, shards, deadline, self.multi_shard_permit()?).await
+        let permit = self.multi_shard_permit(is_report(&batch))?;
+        self.run_across_shards(batch, shards, deadline, permit).await
     }
 
     /// A caller that goes away must not leave the batch half done.

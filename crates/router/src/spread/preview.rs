@@ -25,7 +25,7 @@ impl<H: Host> Router<H> {
             return self.preview_shard(shard, limits, acquire, deadline).await;
         }
         let parts = split_acquire(limits, acquire, shards);
-        let _permit = self.multi_shard_permit()?;
+        let _permit = self.multi_shard_permit(false)?;
         let mut previews = FuturesUnordered::new();
         for (index, part) in parts.iter().enumerate() {
             let preview = self.preview_shard(part.shard, &part.limits, &part.acquire, deadline);

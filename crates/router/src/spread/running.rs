@@ -111,16 +111,15 @@ impl<H: Host> Router<H> {
         deadline: Time,
     ) -> Result<Reply, RequestError> {
         let now = self.host().now();
-        let (permit, calls_end) = if has_report(&batch.limits, &acquire)
-            && let Some(permit) = self.0.report_permits.try_acquire()
-        {
+        let has_report = has_report(&batch.limits, &acquire);
+        let (permit, calls_end) = if has_report && let Some(permit) = self.0.report_permits.try_acquire() {
             (permit, deadline.max(now + REPORT_MAX))
         } else if late::is_urgent(&batch.limits)
             && let Some(permit) = self.0.grace_permits.try_acquire()
         {
             (permit, late::grace_end(&batch.limits, deadline))
         } else {
-            (self.multi_shard_permit()?, deadline)
+            (self.multi_shard_permit(has_report)?, deadline)
         };
         let has_short_timeout = late::may_be_late(&batch.limits, deadline.since(now));
         let check = Arc::new(RunningCheck {

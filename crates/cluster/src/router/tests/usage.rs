@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use leasehold_control::FeatureLevels;
 use leasehold_limit::{Operation, RetryAfter};
 use leasehold_model::Nanos;
@@ -79,4 +80,21 @@ async fn a_report_outlives_its_deadline_and_waits_for_no_other_shard() {
     assert_eq!(acquire_within(&router, report, Duration::ZERO).await, Err(RequestError::Deadline));
     until("it is recorded", || (1..=3).all(|node| nodes.key_and_reply_counts(node, 0).0 == 1)).await;
     assert_eq!(remaining(&router, &demanded[0].1, demanded[0].0).await, 9);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reports_for_shards_without_leaders_leave_room_for_checks_on_the_others() {
+    let nodes = TestCluster::with_shards(4).await;
+    for (node, shard) in nodes.nodes.values().flat_map(|node| [(node, 2), (node, 3)]) {
+        node.runner.remove_group(GroupId::of_shard(ShardId(shard))).await.unwrap();
+    }
+    let (router, deadline) = (nodes.router(1), Instant::now() + TEST_TIMEOUT);
+    let report = |n| {
+        let keys = [key_on_shard(2, n), key_on_shard(3, n)];
+        router.propose(one_token_per_key(None, &hourly_limit_for(Operation::Report, 5), &keys), deadline)
+    };
+    let mut reports: FuturesUnordered<_> = (0..8_200).map(report).collect();
+    assert_eq!(reports.next().await, Some(Err(RequestError::Overloaded)));
+    let check = one_token_per_key(None, &hourly_limit(5), &[key_on_shard(0, 1), key_on_shard(1, 1)]);
+    assert!(acquire(&router, check).await.admitted);
 }
