@@ -31,7 +31,7 @@ use crate::reserves::ReserveDemand;
 use crate::upstream::outlasts_deadline;
 use crate::{Clock, Counts, LeaseError, Upstream, UpstreamRequest};
 
-pub(crate) use decision::cached_retry_time;
+pub(crate) use decision::wait_after_first_token;
 use heat::HotKeyDetector;
 use rule_changes::RulesSeen;
 

@@ -15,7 +15,7 @@ use leasehold_limit::check::{Answer, Attribute};
 use leasehold_limit::rules::{Rule, Scope};
 use leasehold_model::{Key, Nanos};
 
-use crate::authority::cached_retry_time;
+use crate::authority::wait_after_first_token;
 use crate::holder::Spent;
 use crate::wait::await_turn;
 use crate::{Client, KeySamples, Upstream};
@@ -130,11 +130,16 @@ impl<U: Upstream> Handle<U> {
         };
         match self.client.authority().spend(*key, cell.cell(), cost) {
             Spent::Taken { left, .. } => LocalDecision::Allowed { left },
-            Spent::Denied(denial) if cost <= limit.cap() => {
-                LocalDecision::Denied { retry_after: cached_retry_time(limit, cost, denial) }
+            // It has the retry time of one token. A cost above the capacity has none.
+            Spent::Denied(denial) => {
+                match wait_after_first_token(limit, cost).filter(|_| cost <= limit.cap()) {
+                    Some(rest) => LocalDecision::Denied {
+                        retry_after: Nanos(denial.retry_after.0.saturating_add(rest.0)),
+                    },
+                    None => LocalDecision::Unknown,
+                }
             }
-            // A cost above the capacity has no retry time.
-            Spent::Denied(_) | Spent::Miss => LocalDecision::Unknown,
+            Spent::Miss => LocalDecision::Unknown,
         }
     }
 

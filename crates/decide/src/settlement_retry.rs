@@ -13,8 +13,9 @@ const RETRY_FOR: Duration = Duration::from_secs(30);
 /// The backoff doubles from the first of these to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Beside this many others a settlement is not retried. In an outage, each request that fails open adds one.
+/// Beside this many others a settlement is retried only briefly. In an outage, each request that fails open adds one.
 const RUNNING_MAX: usize = 1_024;
+const RETRY_BRIEFLY_FOR: Duration = Duration::from_millis(1_500);
 
 /// Starts one attempt to settle a reservation.
 pub type SettlementAttempt =
@@ -25,7 +26,7 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T, CheckError>>>(
     running: &TaskTracker,
     mut attempt: impl FnMut() -> F,
 ) -> Option<T> {
-    let retry_for = if running.len() > RUNNING_MAX { Duration::ZERO } else { RETRY_FOR };
+    let retry_for = if running.len() > RUNNING_MAX { RETRY_BRIEFLY_FOR } else { RETRY_FOR };
     let (until, mut pause) = (Instant::now() + retry_for, PAUSE_MIN);
     loop {
         match attempt().await {
@@ -78,7 +79,7 @@ mod tests {
     async fn retries_are_bounded_in_time_and_number() {
         let unavailable = CheckError::Overloaded { reason: String::new(), retry_after: Nanos::ZERO };
         assert_eq!(attempts(1, unavailable.clone()).await, 20);
-        assert_eq!(attempts(RUNNING_MAX + 5, unavailable).await, RUNNING_MAX * 20 + 5);
+        assert_eq!(attempts(RUNNING_MAX + 5, unavailable).await, RUNNING_MAX * 20 + 5 * 5);
         assert_eq!(attempts(1, CheckError::RequestIdReused).await, 1);
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use leasehold_lease::recall::{Counter, PROVISIONAL, Recalls};
 use leasehold_limit::late::WhenLate;
-use leasehold_limit::{CommitMode, Decision, Limit, Operation, RetryAfter, TokenRequest};
+use leasehold_limit::{Algorithm, CommitMode, Decision, Limit, Operation, RetryAfter, TokenRequest};
 use leasehold_model::{Key, RequestId, Stamp};
 
 use crate::evaluate::LimitRef;
@@ -292,9 +292,12 @@ impl Reply {
     }
 }
 
-/// Holders cache no denials of a `lease: never` or concurrency rule. Each released slot would otherwise go to all of them.
+/// Holders cache no denials of a log that commits first, which is how slots are counted. Each release would otherwise go to
+/// all of them.
 fn needs_credit_notice(limit: &Limit) -> bool {
-    limit.commit_mode() != CommitMode::WriteThrough || limit.region_share().is_some()
+    limit.commit_mode() != CommitMode::WriteThrough
+        || *limit.algorithm() != Algorithm::SlidingLog
+        || limit.region_share().is_some()
 }
 
 /// Whether it has a long timeout, and can be submitted again after a recall.

@@ -121,7 +121,7 @@ fn by_name<M: FromIterator<(String, String)>>(attributes: Vec<(String, String)>)
 async fn usage_warning(remote: &Remote, request: &pb::SetOverrideRequest) -> Option<String> {
     request.ttl_ms?;
     let domain = domain_of(remote, &request.domain).await.ok()??;
-    let rule = domain.rules.iter().find(|rule| *rule.name == request.rule)?;
+    let rule = domain.rule(&request.rule)?;
     let limit = rule.limit_with(&request.limit, request.burst).ok()?;
     let is_counted = |limit| !is_unlimited(limit) && limit.cap() > 0;
     (is_counted(&limit) && is_counted(&rule.limit) && limit.period() < rule.limit.period()).then(|| {

@@ -30,24 +30,19 @@ pub(super) fn lease_admission(
     (admission(limit, cost, left.saturating_add(estimate.beside), estimate.reset_after), Source::Lease)
 }
 
-/// The retry time of a cached denial for `cost` units. Where [`wait_after_first_token`] is unknown, it assumes that the usage
-/// was steady.
-pub(crate) fn cached_retry_time(limit: &Limit, cost: u64, denial: Denial) -> Nanos {
+/// A cached denial, for a request of `cost` units. Where [`wait_after_first_token`] is unknown its retry time assumes that
+/// the usage was steady.
+pub(super) fn cached_denial(limit: &Limit, cost: u64, denial: Denial) -> Decision {
     let Denial { retry_after: next_unit_after, reset_after } = denial;
     let if_steady =
         || limit.refill_time(cost - 1).min(Nanos(reset_after.0.saturating_sub(next_unit_after.0)));
     let for_the_rest = wait_after_first_token(limit, cost).unwrap_or_else(if_steady);
-    Nanos(next_unit_after.0.saturating_add(for_the_rest.0))
-}
-
-/// A cached denial, for a request of `cost` units.
-pub(super) fn cached_denial(limit: &Limit, cost: u64, denial: Denial) -> Decision {
-    let Denial { retry_after: next_unit_after, reset_after } = denial;
+    let retry_after = Nanos(next_unit_after.0.saturating_add(for_the_rest.0));
     Decision {
         allowed: false,
         granted: 0,
         remaining: 0,
-        retry_after: Some(RetryAfter::In(cached_retry_time(limit, cost, denial))),
+        retry_after: Some(RetryAfter::In(retry_after)),
         reset_after,
         next_unit_after,
         wait: None,
@@ -55,7 +50,7 @@ pub(super) fn cached_denial(limit: &Limit, cost: u64, denial: Denial) -> Decisio
 }
 
 /// How long after its first unit an empty counter has `cost` units. `None`: only its owner knows.
-pub(super) fn wait_after_first_token(limit: &Limit, cost: u64) -> Option<Nanos> {
+pub(crate) fn wait_after_first_token(limit: &Limit, cost: u64) -> Option<Nanos> {
     match limit.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
             Some(limit.refill_time(cost.saturating_sub(1)))

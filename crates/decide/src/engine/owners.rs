@@ -94,10 +94,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 let attempt =
                     || apply(&*authority, &missed, Deadline::within(Instant::now(), authority.patience()));
                 let now_open = match if_unavailable {
-                    IfUnavailable::Continue => attempt().await.ok(),
-                    IfUnavailable::Retry => settlement_retry::retry(&running, attempt).await,
+                    IfUnavailable::Continue => attempt().await.unwrap_or_default(),
+                    IfUnavailable::Retry => match settlement_retry::retry(&running, attempt).await {
+                        Some(now_open) => now_open,
+                        None => break,
+                    },
                 };
-                for (result, is_open) in results.into_iter().zip(now_open.unwrap_or_default()) {
+                for (result, is_open) in results.into_iter().zip(now_open) {
                     *result = is_open;
                 }
             }

@@ -84,16 +84,16 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
         let lacks_slot =
             first.verdict == Verdict::OverLimit && first.violated().all(|one| one.rule.is_concurrency());
         let elapsed_at_retry = started.elapsed() + RELEASE_WAIT;
-        let budget = options.budget.or_else(|| self.engine.authority.patience());
+        let timeout = options.budget.or_else(|| self.engine.authority.patience());
         let tries_again = lacks_slot
             && options.reserves_only_slots
             && self.request.request_id.is_none()
-            && budget.is_none_or(|budget| budget > 4 * elapsed_at_retry);
+            && timeout.is_none_or(|timeout| timeout > 4 * elapsed_at_retry);
         if !tries_again {
             return Ok(first);
         }
         sleep(RELEASE_WAIT).await;
-        options.budget = budget.map(|budget| budget - elapsed_at_retry);
+        options.budget = options.budget.map(|budget| budget - elapsed_at_retry);
         let Ok(second) = self.attempt(options).await else { return Ok(first) };
         if second.matched().any(|one| one.degraded() && !one.rule.shadow) {
             self.cancel_if_late(&second);

@@ -134,8 +134,8 @@ impl<O: Owners> SidecarStream<O> {
         // stream gets a closed channel.
         let mut notices =
             if is_primary { self.shared.relay.subscribe(self.edge) } else { mpsc::channel(1).1 };
-        // A sidecar cannot start without its first rules. Later ones wait for their turn.
-        let (mut has_had_rules, mut rules_turn) = (false, pin!(Fuse::terminated()));
+        // Rules wait for their turn, except the first and those that move counters to other regions.
+        let (mut last_region, mut rules_turn) = (None, pin!(Fuse::terminated()));
         while !self.is_finished() {
             let takes_notices = self.notices.is_empty();
             let writes = self.has_output();
@@ -145,7 +145,8 @@ impl<O: Owners> SidecarStream<O> {
                 Some(event) = events.next() => match event {
                     Event::RulesChanged => {
                         self.allowed_domains.derive_tenants(&self.shared.rules.secret());
-                        if !std::mem::replace(&mut has_had_rules, true) {
+                        let region = self.shared.rules.active().map(|active| active.region.clone());
+                        if region.is_none() || region != std::mem::replace(&mut last_region, region.clone()) {
                             self.rules_due = is_primary;
                         } else if is_primary && rules_turn.is_terminated() {
                             rules_turn.set(sleep_until(self.turn_for_rules()).fuse());

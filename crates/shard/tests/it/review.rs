@@ -116,8 +116,9 @@ fn a_reset_or_a_refund_of_an_empty_counter_is_announced() {
 fn a_refund_is_not_announced_if_no_holder_caches_the_counters_denials() {
     for credit in [refund_as(1, 1, 3, START), acquire([under(1, take(1, 10))])] {
         let mut owner = Owner::new(10);
+        let slots = spec(Algorithm::SlidingLog, 10).limit.with_commit_mode(CommitMode::WriteThrough);
         for spec in &mut owner.replica.limits {
-            spec.limit = spec.limit.clone().with_commit_mode(CommitMode::WriteThrough);
+            spec.limit = slots.clone().with_operation(spec.limit.operation());
         }
         owner.apply(0, acquire([take(1, 10)]));
         assert_eq!(owner.apply(0, credit).1, []);
