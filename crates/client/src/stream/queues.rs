@@ -27,7 +27,7 @@ const DETOURS_WITHIN: Duration = Duration::from_secs(1);
 pub(super) enum StreamChoice {
     Primary,
     Direct(NodeId),
-    /// A former primary stream that only awaits its answers, by the tag of its first request in flight.
+    /// A former primary stream that only awaits its answers, by its number.
     Leaving(u64),
 }
 
@@ -62,6 +62,8 @@ pub(super) struct Abandoned {
 pub(super) struct Queues {
     pub(super) primary: Queue,
     others: BTreeMap<StreamChoice, Queue>,
+    /// Numbers the streams that are leaving.
+    primaries_left: u64,
     /// Each shard's leader, according to the node of the primary stream.
     leaders: Vec<Option<NodeId>>,
     /// Checks that lacked a direct stream, and when the first of them came.
@@ -112,7 +114,11 @@ impl Queues {
     /// Moves the primary stream's requests in flight to a queue of their own, so that the next primary stream need not wait
     /// for them. `None` if it has none.
     pub(super) fn leave_primary(&mut self) -> Option<StreamChoice> {
-        let via = StreamChoice::Leaving(*self.primary.in_flight.keys().next()?);
+        if self.primary.in_flight.is_empty() {
+            return None;
+        }
+        self.primaries_left += 1;
+        let via = StreamChoice::Leaving(self.primaries_left);
         let (in_flight, abandoned) = (take(&mut self.primary.in_flight), take(&mut self.primary.abandoned));
         self.others.insert(via, Queue { in_flight, abandoned, ..Queue::default() });
         Some(via)
@@ -199,6 +205,18 @@ mod tests {
         assert_eq!(queues.route(Key::MIN, now + BYPASS_AFTER), StreamChoice::Primary);
         queues.set_leaders(vec![None]);
         assert_eq!(queues.route(Key::MIN, now), StreamChoice::Primary);
+    }
+
+    #[test]
+    fn streams_that_leave_with_the_same_resent_request_have_separate_queues() {
+        let mut queues = Queues::default();
+        assert_eq!(queues.leave_primary(), None);
+        let [first, second] = [2, 3].map(|other_tag| {
+            queues.primary.in_flight.extend([1, other_tag].map(|tag| (tag, Instant::now())));
+            queues.leave_primary().unwrap()
+        });
+        queues.requeue_after_disconnect(first, |tag| tag != 1);
+        assert_eq!((queues.of(second).in_flight.len(), &queues.primary.unsent), (2, &[2].into()));
     }
 
     #[test]

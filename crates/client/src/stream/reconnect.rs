@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -31,12 +31,18 @@ pub(super) async fn run(shared: &Arc<Shared>) {
         let Err(reason) = connection.serve(via).await;
         shared.pending.lock().requeue_after_disconnect(via);
         tracing::debug!(%reason, "a former primary stream ended");
+        // A new primary stream ends by itself, with `Bye`.
+        if is_done(shared) && shared.status.peer().is_none() { Err(()) } else { Ok(()) }
     };
     tokio::select! {
         biased;
-        () = UnboundedReceiverStream::new(leaving).for_each_concurrent(None, finish) => {}
+        _ = UnboundedReceiverStream::new(leaving).map(Ok).try_for_each_concurrent(None, finish) => {}
         () = reconnect(shared, &leave) => {}
     }
+}
+
+fn is_done(shared: &Shared) -> bool {
+    shared.closing.is_cancelled() && shared.pending.lock().open_count() == 0
 }
 
 /// Serves one primary stream after another. Those that are left in order go to `leave`, to await their answers.
@@ -98,7 +104,7 @@ async fn reconnect<'a>(
         } else {
             tracing::debug!(%address, reason = %ended, "no connection to a node");
         }
-        if shared.closing.is_cancelled() && shared.pending.lock().open_count() == 0 {
+        if is_done(shared) {
             return;
         }
         if immediate_attempts > 0 {
