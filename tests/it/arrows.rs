@@ -140,7 +140,7 @@ const WORKSPACE_CRATES: &[Row] = &[
     Row {
         name: "service",
         layer: Layer::Library,
-        may_use: &["model", "platform", "observe", "limit", "wire", "decide", "identity", "front"],
+        may_use: &["model", "platform", "observe", "limit", "wire", "decide", "task", "identity", "front"],
     },
     Row { name: "node", layer: Layer::Process, may_use: BELOW_PROCESSES },
     Row {

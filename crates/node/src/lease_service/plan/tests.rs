@@ -81,7 +81,7 @@ fn checks_and_previews_list_only_their_own_limits() {
     assert_eq!(batch.limits, own);
     assert_eq!(
         batch.commands,
-        [Command::Acquire(Acquire { id: Some(ID), remember_denial: true, ..preview.clone() })]
+        [Command::Acquire(Acquire { id: Some(ID), remember_denial: false, ..preview.clone() })]
     );
     assert_eq!(planned(RequestKind::Preview(sent)), Some(Work::Preview(own, preview)));
 }
