@@ -121,7 +121,7 @@ impl Client {
     /// that finished in time; leases and slots that were not returned expire. Later checks fail as overloaded.
     pub async fn close(&self, within: Duration) -> bool {
         let deadline = Instant::now() + within.min(TIMEOUT_MAX);
-        let settled = timeout_at(deadline, self.inner.engine.finish_settlements());
+        let settled = timeout_at(deadline, self.inner.engine.finish_background_work());
         let (returned, settled) = tokio::join!(self.return_all(deadline), settled);
         self.active_rules().close();
         let left = deadline.saturating_duration_since(Instant::now());

@@ -60,6 +60,8 @@ use services::Services;
 
 /// How long each shutdown step may take. Tasks that are still running then end with the process.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Covers the follow-up of a check that the last handover has made late.
+const BACKGROUND_WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's progress in joining its cluster.
 #[derive(Clone, Debug)]
@@ -413,6 +415,11 @@ impl Inner {
     }
 
     async fn shutdown(&self) {
+        if let Some(services) = self.services.get()
+            && timeout(BACKGROUND_WORK_TIMEOUT, services.router.finish_background_work()).await.is_err()
+        {
+            tracing::warn!("some late checks, reports or rollbacks have not reached their owners");
+        }
         self.stop.cancel();
         self.phase.send_replace(Phase::Waiting("the node is stopping".to_owned()));
         let startup_task = self.startup_task.lock().take();

@@ -32,6 +32,7 @@ use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 
 use crate::clock::Clock;
 use crate::router::group_clocks::GroupClocks;
@@ -99,6 +100,7 @@ impl Router {
             stop.clone().run_until_cancelled_owned(Arc::clone(&leaders).enable_early_appends()),
         );
         let host = NodeHost {
+            tasks: TaskTracker::new(),
             leaders,
             transport,
             gossiped_leader: hint,
@@ -199,6 +201,12 @@ impl Router {
     pub fn stop(&self) {
         self.core.stop();
         self.stop.cancel();
+    }
+
+    /// Waits for the work that outlasts its request: late checks and reports, and rollbacks.
+    pub(crate) async fn finish_background_work(&self) {
+        self.host().tasks.close();
+        self.host().tasks.wait().await;
     }
 
     /// The groups that this node leads.

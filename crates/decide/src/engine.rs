@@ -93,10 +93,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
         &self.authority
     }
 
-    /// Waits until no reservation is being settled in the background.
-    pub async fn finish_settlements(&self) {
-        self.settlements.close();
-        self.settlements.wait().await;
+    /// Waits until no reservation is being settled in the background, and no check that failed open is being sent.
+    pub async fn finish_background_work(&self) {
+        for tasks in [&self.settlements, &self.overdue_checks] {
+            tasks.close();
+            tasks.wait().await;
+        }
     }
 }
 

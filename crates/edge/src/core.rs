@@ -53,12 +53,12 @@ pub(crate) struct SharedState {
     credentials: Option<Credentials>,
     /// The identity under which the active or cached rules arrived. A new certificate's domains wait for their rules.
     rules_identity: ArcSwapOption<Name>,
-    engine: Engine<LeaseAuthority<NodeStream>, EngineHost>,
+    pub(crate) engine: Engine<LeaseAuthority<NodeStream>, EngineHost>,
 }
 
 /// Supplies the engine with rules and readiness, and records its decisions.
 #[derive(Debug)]
-struct EngineHost {
+pub(crate) struct EngineHost {
     rules: RuleHistory<RuleMeters>,
     metrics: Arc<Metrics>,
     readiness_gate: Arc<ReadinessGate>,

@@ -16,7 +16,9 @@ use leasehold_front::{
     admin_router,
 };
 use leasehold_identity::{Credentials, Domains, Role};
-use leasehold_service::listeners::{self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener};
+use leasehold_service::listeners::{
+    self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener, SETTLEMENTS_TIMEOUT,
+};
 use leasehold_service::security::{FileError, Watch};
 use leasehold_service::{NewEvent, Security};
 use tokio::net::TcpListener;
@@ -257,6 +259,7 @@ impl Edge {
             close(self.socket, timeout),
             self.core.authority.return_all(deadline)
         );
+        drop(tokio::time::timeout(SETTLEMENTS_TIMEOUT, self.core.engine.finish_background_work()).await);
         let left = deadline.saturating_duration_since(Instant::now()).max(STREAM_CLOSE_TIMEOUT_MIN);
         let closed = self.core.stream.close(left).await;
         self.core.events.close();

@@ -41,12 +41,12 @@ pub(crate) struct Core<A> {
     pub(crate) traffic: TrafficLog,
     pub(crate) peer_stats: StatsCache,
     pub(crate) key_bound_alarm: Arc<KeyBoundAlarm>,
-    engine: Engine<A, EngineHost>,
+    pub(crate) engine: Engine<A, EngineHost>,
 }
 
 /// Supplies the engine with rules and readiness, and records its decisions.
 #[derive(Debug)]
-struct EngineHost {
+pub(crate) struct EngineHost {
     rules: Arc<RulesInForce>,
     metrics: Arc<Metrics>,
     readiness_gate: Arc<ReadinessGate>,

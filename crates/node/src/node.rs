@@ -13,7 +13,9 @@ use leasehold_front::{
 };
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::RulesVersion;
-use leasehold_service::listeners::{self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener};
+use leasehold_service::listeners::{
+    self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener, SETTLEMENTS_TIMEOUT,
+};
 use leasehold_service::{EventLog, NewEvent, ReadinessGate, Security};
 use leasehold_task::spawn_tracked;
 use tokio::net::TcpListener;
@@ -300,6 +302,11 @@ impl Node {
         spawn_tracked(&background, announce);
         let expiry = stop.clone().run_until_cancelled_owned(core.rule_store.clone().expire_overrides());
         spawn_tracked(&background, async { expiry.await.unwrap_or_default() });
+        let (stopped, state) = (stop.clone().cancelled_owned(), Arc::clone(core));
+        spawn_tracked(&background, async move {
+            stopped.await;
+            drop(timeout(SETTLEMENTS_TIMEOUT, state.engine.finish_background_work()).await);
+        });
         let meters = core.metrics.certificates();
         let watch = leasehold_service::security::Watch::new(security.clone(), meters, boot::unix_clock());
         spawn_tracked(&background, watch.run(stop.clone()));

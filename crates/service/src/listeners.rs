@@ -31,6 +31,8 @@ const DRAIN_MIN: Duration = Duration::from_millis(100);
 
 /// How long a listener may take to close after its drain timeout.
 pub const CLOSE_GRACE: Duration = Duration::from_secs(1);
+/// How long a process waits, after its listeners have closed, for the reservations that it is cancelling.
+pub const SETTLEMENTS_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// A listener that is being served.
 #[derive(Debug)]

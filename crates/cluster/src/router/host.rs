@@ -11,6 +11,7 @@ use leasehold_model::{Nanos, NodeId, ShardId, TraceContext};
 use leasehold_router::{Group, Host, Leaders as Candidates, Span, Task, Time, Timer};
 use leasehold_shard::{Command, LimitSpec, Reply};
 use tokio::sync::Notify;
+use tokio_util::task::TaskTracker;
 use tracing::Instrument as _;
 
 use super::{Hint, Leaders, planted};
@@ -23,6 +24,8 @@ pub(super) struct NodeHost {
     pub(super) gossiped_leader: Hint,
     pub(super) timer: TokioTimer,
     pub(super) wake: Notify,
+    /// Messages in flight, and the work of requests that have been answered.
+    pub(super) tasks: TaskTracker,
 }
 
 pub(super) struct CallSpan(tracing::Span);
@@ -118,7 +121,10 @@ impl Host for NodeHost {
     fn spawn(&self, task: Task) {
         // A request may be dropped after its runtime.
         if tokio::runtime::Handle::try_current().is_ok() {
-            leasehold_task::spawn(task.instrument(leasehold_observe::trace::current_span()));
+            leasehold_task::spawn_tracked(
+                &self.tasks,
+                task.instrument(leasehold_observe::trace::current_span()),
+            );
         }
     }
 
