@@ -25,20 +25,10 @@ async fn start_dev_node() -> Node {
 
 /// Sends an HTTP request, and returns the status and the rest of the response.
 async fn http_request(addr: SocketAddr, method: &str, path: &str, body: &str) -> (u16, String) {
-    http_request_with(addr, (method, path), "", body).await
-}
-
-/// `headers` are whole lines.
-async fn http_request_with(
-    addr: SocketAddr,
-    (method, path): (&str, &str),
-    headers: &str,
-    body: &str,
-) -> (u16, String) {
     let mut stream = TcpStream::connect(addr).await.expect("it accepts");
     let request = format!(
         "{method} {path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\ncontent-type: application/json\r\n\
-         {headers}content-length: {}\r\n\r\n{body}",
+         content-length: {}\r\n\r\n{body}",
         body.len()
     );
     stream.write_all(request.as_bytes()).await.expect("it reads");

@@ -98,3 +98,14 @@ async fn reports_for_shards_without_leaders_leave_room_for_checks_on_the_others(
     let check = one_token_per_key(None, &hourly_limit(5), &[key_on_shard(0, 1), key_on_shard(1, 1)]);
     assert!(acquire(&router, check).await.admitted);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_report_that_has_timed_out_is_background_work_until_it_ends() {
+    let (nodes, [_, (leaderless, _)]) = with_a_leaderless_shard().await;
+    let (router, moment) = (nodes.router(1), Duration::from_millis(20));
+    let report = one_token_per_key(None, &hourly_limit_for(Operation::Report, 5), &[leaderless]);
+    assert_eq!(router.propose(report, Instant::now() + moment).await, Err(RequestError::Deadline));
+    tokio::time::timeout(moment, router.finish_background_work()).await.expect_err("it is still retried");
+    router.stop();
+    tokio::time::timeout(TEST_TIMEOUT, router.finish_background_work()).await.expect("it has ended");
+}

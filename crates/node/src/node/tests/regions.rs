@@ -5,7 +5,7 @@ use leasehold_client::{Client, Config as ClientConfig};
 use leasehold_limit::check::Verdict;
 use tokio::time::Instant;
 
-use super::cluster::{ThreeNodes, wait_until_nothing_missing};
+use super::cluster::ThreeNodes;
 use super::*;
 
 /// From one region to the other.
@@ -15,7 +15,6 @@ const RULES: &str = "
 domain: d
 limits:
   - { name: a, per: [user], limit: 10/8760h, algorithm: fixed_window, scope: region, lease: never, on_unavailable: deny }
-  - { name: b, per: [team], limit: 1000/8760h, algorithm: fixed_window, lease: never }
 ";
 
 /// Node `a` is in one region, `b` and `c` in another. Shards have one replica, so that both regions can hold some.
@@ -68,37 +67,5 @@ async fn each_region_counts_separately_without_cross_region_requests() {
     let slow = took[took.len() * 3 / 4];
     assert!(slow < ONE_WAY, "a quarter of the checks took {slow:?} and more: {took:?}");
     assert!(edge.close(Duration::from_secs(10)).await);
-    three.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stops_still_delivers_the_reports_that_have_timed_out() {
-    let mut three = two_regions().await;
-    let (stopping, other) =
-        (three.nodes[0].take().expect("it runs"), three.nodes[1].as_ref().expect("it runs"));
-    let body = |team: u32, more: &str| format!(r#"{{"domain":"d","attributes":{{"team":"{team}"}}{more}}}"#);
-    let used = async |team| http_request(other.client_addr(), "POST", "/v1/usage", &body(team, "")).await.1;
-    // An owner in the other region takes a round trip.
-    let mut remote = 0;
-    loop {
-        let asked = Instant::now();
-        http_request(stopping.client_addr(), "POST", "/v1/usage", &body(remote, "")).await;
-        let (took, asked) = (asked.elapsed(), Instant::now());
-        if took >= 2 * ONE_WAY && used(remote).await.contains(r#""used":0"#) && asked.elapsed() < ONE_WAY {
-            break;
-        }
-        remote += 1;
-        assert!(remote < 100, "no team has its owner in the other region");
-    }
-    let (report, timeout) = (body(remote, r#","cost":7"#), "x-request-timeout-ms: 20\r\n");
-    assert_eq!(
-        http_request_with(stopping.client_addr(), ("POST", "/v1/report"), timeout, &report).await.0,
-        503
-    );
-    assert!(stopping.drain().await);
-    wait_until_nothing_missing(async || {
-        Some(used(remote).await).filter(|usage| !usage.contains(r#""used":7"#))
-    })
-    .await;
     three.stop().await;
 }
