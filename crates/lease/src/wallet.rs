@@ -338,7 +338,9 @@ impl<L: Clone> Wallet<L> {
         }
         entry.count_demand_and_expire(&mut self.shared, now);
         entry.empty_cell(now);
-        self.shared.totals.returned += entry.leases.return_to_owner(u64::MAX, now);
+        // The mark also covers the tokens that children and pinned requests give back later.
+        entry.leases.recall();
+        self.shared.totals.returned += entry.leases.return_recalled();
         self.run_due_work(key, now);
     }
 

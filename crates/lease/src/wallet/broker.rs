@@ -18,6 +18,7 @@ impl<L> Entry<L> {
         self.count_demand_and_expire(shared, now);
         self.empty_cell(now);
         let _newly_reported = self.children.apply_usage(ask.edge, &ask.usage, &mut self.leases);
+        shared.totals.returned += self.leases.return_recalled();
         self.children.record_demand(ask.edge, ask.rate, now);
         if ask.want > 0 || ask.need > 0 {
             self.used_at = now;

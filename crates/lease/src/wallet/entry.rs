@@ -22,7 +22,7 @@ use crate::{EdgeId, FallbackSlotRequest, LeaseId, LeaseReply, LeaseRequest, Mill
 /// How long an empty entry is kept, so that its demand estimate survives between requests. That estimate
 /// decays exponentially with `TIME_CONSTANT`.
 const KEEP_EMPTY_FOR: Nanos = Nanos(4 * TIME_CONSTANT.0);
-/// How long an expired lease is still reported. After that its owner has expired it too.
+/// How long an expired lease is still reported, in case the owner's clock has stalled.
 const REPORT_EXPIRED_FOR: Nanos = Nanos::from_secs(1);
 
 /// What all keys of a wallet share.
@@ -112,6 +112,8 @@ pub(super) struct Entry<L> {
     pub(super) was_refused: bool,
     /// No prefetch before this time.
     pub(super) prefetch_after: BootTime,
+    /// After a rejected request, no report is sent on its own before this time.
+    pub(super) report_after: BootTime,
     /// `false` if the owner last had tokens but leased none, as at the end of a window. Only a check then asks for a lease.
     pub(super) is_leasable: bool,
     /// The owner had fewer tokens than were requested.
@@ -152,6 +154,7 @@ impl<L> Entry<L> {
             uniform_cost: None,
             was_refused: false,
             prefetch_after: BootTime(0),
+            report_after: BootTime(0),
             is_leasable: true,
             is_supply_short: false,
             reported_at: now,
@@ -342,7 +345,7 @@ impl<L> Entry<L> {
             self.leases.has_urgent_report() || (report && self.leases.has_unacknowledged_usage());
         // Only one request can be in flight, so a report also requests the tokens that are wanted.
         let may_piggyback = self.may_lease(shared, now) && self.in_use(shared, now);
-        must_report.then_some((0, if may_piggyback { shortfall } else { 0 }))
+        (must_report && now >= self.report_after).then_some((0, if may_piggyback { shortfall } else { 0 }))
     }
 
     fn report_interval(&self, shared: &Shared) -> Nanos {

@@ -22,6 +22,8 @@ pub(super) struct Lease {
     pub(super) deadline: BootTime,
     /// A deadline that leaves time to return the rest, before the owner counts it as spent.
     return_by: BootTime,
+    /// The owner has expired it by then, however late it was granted.
+    expired_by: BootTime,
     granted: u64,
     spent: u64,
     returned: u64,
@@ -33,6 +35,14 @@ pub(super) struct Lease {
     generations: Vec<Generation>,
     /// The owner has recalled this lease.
     recalled: bool,
+}
+
+/// When a new lease ends. See the fields of [`Lease`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LeaseTimes {
+    pub(super) deadline: BootTime,
+    pub(super) return_by: BootTime,
+    pub(super) expired_by: BootTime,
 }
 
 impl Lease {
@@ -89,7 +99,8 @@ impl Leases {
         self.all.is_empty()
     }
 
-    pub(super) fn add(&mut self, id: LeaseId, granted: u64, deadline: BootTime, return_by: BootTime) {
+    pub(super) fn add(&mut self, id: LeaseId, granted: u64, times: LeaseTimes) {
+        let LeaseTimes { deadline, return_by, expired_by } = times;
         if self.find(id).is_some() {
             return;
         }
@@ -97,6 +108,7 @@ impl Leases {
             id,
             deadline,
             return_by,
+            expired_by,
             granted,
             spent: 0,
             returned: 0,
@@ -251,9 +263,10 @@ impl Leases {
     }
 
     /// Sub-leases up to `units` from the non-empty live lease that expires last. Returns its id, the amount and its
-    /// deadline.
+    /// deadline. A recalled lease is left out, because the child would not hear of the recall.
     pub(super) fn sub_lease(&mut self, units: u64, not_before: BootTime) -> Option<(LeaseId, u64, BootTime)> {
-        let lease = self.all.iter_mut().rev().find(|lease| lease.is_live(not_before) && lease.held() > 0)?;
+        let mut leases = self.all.iter_mut().rev().filter(|lease| !lease.recalled);
+        let lease = leases.find(|lease| lease.is_live(not_before) && lease.held() > 0)?;
         let units = units.min(lease.held());
         lease.sub_leased += units;
         Some((lease.id, units, lease.deadline))
@@ -318,10 +331,10 @@ impl Leases {
         self.drop_done();
     }
 
-    /// Removes leases that expired before `then`. Their owner has expired them too, reported or not.
+    /// Removes the leases that their owner expired before `then`, reported or not.
     pub(super) fn drop_expired_before(&mut self, then: BootTime) {
         let in_cell = self.in_cell.map(|(id, _)| id);
-        self.all.retain(|lease| lease.deadline > then || Some(lease.id) == in_cell || lease.sub_leased > 0);
+        self.all.retain(|lease| lease.expired_by > then || Some(lease.id) == in_cell || lease.sub_leased > 0);
     }
 
     fn drop_done(&mut self) {

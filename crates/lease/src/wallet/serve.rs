@@ -10,6 +10,7 @@ use leasehold_model::{BootTime, Key, Nanos};
 use super::answer::{Answer, Event, TokenSource};
 use super::entry::{Entry, OwnerState, Shared};
 use super::in_flight::InFlight;
+use super::leases::LeaseTimes;
 use super::sizing::observed_gate;
 use super::waiters::{Requester, Waiter};
 use crate::recall::PROVISIONAL;
@@ -74,7 +75,8 @@ impl<L> Entry<L> {
         let from = if planted::is(Bug::TtlFromReply) { now } else { in_flight.sent };
         let return_by = after(from, Nanos(lifetime.0 - return_time));
         let deadline = if now < self.demand_inflated_until { return_by } else { after(from, lifetime) };
-        self.leases.add(id, leased.granted, deadline, return_by);
+        let expired_by = after(now, lifetime);
+        self.leases.add(id, leased.granted, LeaseTimes { deadline, return_by, expired_by });
         if in_flight.is_recalled {
             self.leases.recall();
         }
@@ -319,6 +321,7 @@ impl<L> Entry<L> {
     /// Fails all waiters after the upstream rejected the request in flight.
     pub(super) fn handle_rejection(&mut self, shared: &mut Shared, now: BootTime) {
         self.prefetch_after = after(now, shared.settings.prefetch_backoff(self.round_trip(shared)));
+        self.report_after = self.prefetch_after;
         for waiter in self.waiters.take_all() {
             shared.events.push_back(self.event_without_response(&waiter, now));
         }

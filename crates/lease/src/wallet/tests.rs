@@ -3,7 +3,7 @@
 mod bypass;
 mod shares;
 
-use leasehold_limit::RetryAfter;
+use leasehold_limit::{Decision, RetryAfter};
 use leasehold_model::{BootTime, Key, Nanos, RequestId, Stamp};
 
 use super::*;
@@ -465,6 +465,18 @@ fn a_rejected_lease_request_frees_the_key_for_another() {
 }
 
 #[test]
+fn a_rejected_return_is_repeated_after_a_pause() {
+    let mut holder = new_holder();
+    holder.take_lease(1, 9, 0);
+    holder.wallet.return_all(ms(20));
+    let sent = holder.next_request(20);
+    holder.wallet.handle_refused(sent.id, ms(21));
+    holder.assert_no_request(21);
+    holder.run_timers(100);
+    assert_eq!(holder.next_request(100).ask.usage, sent.ask.usage);
+}
+
+#[test]
 fn bounds_turn_newcomers_away() {
     let settings = Settings { keys_max: 1, waiters_max: 1, ..Settings::default() };
     let mut wallet = Wallet::new(EDGE, SESSION, settings);
@@ -525,6 +537,24 @@ fn a_lease_that_comes_after_its_end_goes_back_whole() {
     assert!(is_admitted_from(&answers[0].1, TokenSource::Owner));
     assert_eq!(holder.wallet.held(KEY, ms(150)), 0);
     assert_eq!(holder.next_request(150).ask.usage[0].returned_total, 9);
+}
+
+#[test]
+fn a_lease_is_returned_however_late_its_owner_granted_it() {
+    for (lifetime_ms, has_refusals_by_other_limits) in [(100, false), (5_000, true)] {
+        let mut holder = new_holder();
+        let _ticket = holder.queue_check(1, 0);
+        let sent = holder.next_request(0);
+        if has_refusals_by_other_limits {
+            let unspent = Decision { allowed: true, remaining: 50, ..Decision::NOT_EVALUATED };
+            holder.wallet.handle_decided_elsewhere(KEY, &"limit", 1, &unspent, ms(1_500));
+        }
+        let lifetime = Nanos::from_millis(lifetime_ms);
+        let late = LeaseReply { lease: Some(LeaseId(1)), granted: 9, sync: 1, lifetime, ..empty_reply() };
+        holder.deliver_reply(sent.id, &late, 1_600);
+        let returned = Usage { lease: LeaseId(1), spent_total: 0, returned_total: 9 };
+        assert_eq!(holder.next_request(1_600).ask.usage, [returned], "{lifetime_ms} ms");
+    }
 }
 
 #[test]

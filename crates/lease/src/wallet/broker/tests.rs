@@ -145,6 +145,28 @@ fn a_childs_usage_is_reported_on_the_parent_lease() {
 }
 
 #[test]
+fn tokens_that_a_child_returns_after_a_rule_change_go_back_to_the_owner() {
+    let mut broker = Broker::holding(20);
+    let lease = broker.sub_lease_now(&child_ask(0, 8, vec![]), 20).lease.expect("a lease");
+    broker.wallet.handle_rules_changed(|_, ()| None, ms(25));
+    let usage = vec![Usage { lease, spent_total: 0, returned_total: 8 }];
+    assert_eq!(broker.handle_child(&child_ask(1, 8, usage), 30), SubLeaseOutcome::Waiting);
+    assert_eq!(broker.next_request(30).ask.usage[0].returned_total, 20);
+}
+
+#[test]
+fn a_lease_that_was_recalled_on_its_way_is_not_sub_leased() {
+    let mut broker = Broker::new(99);
+    assert_eq!(broker.handle_child(&child_ask(1, 9, vec![]), 0), SubLeaseOutcome::Waiting);
+    let asked = broker.next_request(0);
+    broker.wallet.handle_rules_changed(|_, ()| None, ms(5));
+    broker.wallet.handle_leased(asked.id, &from_owner(1, 1, 20), ms(10));
+    let leased = broker.next_sub_lease().expect("an answer");
+    assert_eq!((leased.sync, leased.granted), (1, 0));
+    assert_eq!(broker.next_request(10).ask.usage[0].returned_total, 20);
+}
+
+#[test]
 fn a_childs_totals_count_once_and_only_for_its_own_leases() {
     let mut broker = Broker::holding(20);
     let lease = broker.sub_lease_now(&child_ask(0, 8, vec![]), 20).lease.expect("a lease");

@@ -3,8 +3,6 @@
 //! After such a denial, the wallet says whether its own lease could still admit the request: it holds tokens
 //! (`Answered`), expects some (`Waiting`), or cannot help (`NoRoom`). All times are milliseconds.
 
-use leasehold_limit::Decision;
-
 use super::*;
 
 /// The owner's decision on one token.
