@@ -267,12 +267,16 @@ func (c *Client) record(ctx context.Context, operation string, attributes Attrib
 	if operation == "refund" {
 		request.RequestID = c.admitted.resolve(request.RequestID)
 	}
+	// Nothing is sent, so there is nothing to confirm.
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	r, err := c.send(ctx, operation, request)
 	// No failover: this server keeps trying the owner, and another region may not know the id.
 	if err == nil && slices.ContainsFunc(r.decision().Matched, func(m MatchedRule) bool { return m.Source == "fallback" && !m.Shadow }) {
 		err = fmt.Errorf("%w: the owner has not recorded the %s", ErrUnavailable, operation)
 	}
-	if errors.Is(err, ErrUnavailable) {
+	if errors.Is(err, ErrUnavailable) || (err != nil && errors.Is(err, ctx.Err())) {
 		return &UnconfirmedError{request.RequestID, err}
 	}
 	return err

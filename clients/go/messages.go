@@ -59,7 +59,8 @@ type MatchedRule struct {
 // still have been applied.
 var ErrUnavailable = errors.New("leasehold is unavailable")
 
-// UnconfirmedError wraps the ErrUnavailable of a Report or Refund, and has the id under which to retry it.
+// UnconfirmedError has the id under which to retry a Report or Refund. It wraps ErrUnavailable, or the error of a
+// context that ended during the call.
 type UnconfirmedError struct {
 	RequestID string
 	cause     error

@@ -125,6 +125,25 @@ def test_an_error_has_the_generated_id_for_a_retry(
     assert raised.value.request_id and client.call("peek")["remaining"] == [remaining]
 
 
+@pytest.mark.parametrize("client", ["go"], indirect=True)
+@pytest.mark.parametrize(("operation", "remaining"), [("report", 45), ("refund", 55)])
+def test_a_contexts_error_has_the_generated_id_for_a_retry(
+    client: Subject, relay: Relay, operation: str, remaining: int
+) -> None:
+    client.connect("best-effort").call("report", cost=50)
+    client.connect("best-effort", addresses=[relay.address])
+    with pytest.raises(DriverError, match="^context deadline exceeded$"):
+        client.call(operation, expired=True)
+    with relay.pause, pytest.raises(DriverError, match="deadline exceeded") as raised:
+        client.call(operation, cost=5, deadline_ms=300)
+    assert raised.value.request_id == relay.wait_for(operation).body["request_id"]
+    for _ in polling("the first attempt has been recorded"):
+        if relay.answered:
+            break
+    client.call(operation, cost=5, request_id=raised.value.request_id)
+    assert client.call("peek")["remaining"] == [remaining]
+
+
 def test_a_degraded_denial_by_an_owner_is_retried_under_a_new_id(client: Subject, relay: Relay) -> None:
     relay.degraded = True
     assert check_after_a_denial(client, relay, client.user)["status"] == 200

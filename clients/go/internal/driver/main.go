@@ -81,7 +81,11 @@ func answer(c command) (reply map[string]any) {
 	defer func() {
 		if err := recover(); err != nil {
 			reply = map[string]any{"error": fmt.Sprint(err)}
-			if unconfirmed, ok := err.(*leasehold.UnconfirmedError); ok && errors.Is(unconfirmed, leasehold.ErrUnavailable) {
+			cause := leasehold.ErrUnavailable
+			if c.DeadlineMs > 0 {
+				cause = context.DeadlineExceeded
+			}
+			if unconfirmed, ok := err.(*leasehold.UnconfirmedError); ok && errors.Is(unconfirmed, cause) {
 				reply["request_id"] = unconfirmed.RequestID
 			}
 		}
