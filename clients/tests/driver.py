@@ -238,7 +238,7 @@ async def reserve_and_cancel(block: str, **fields: Any) -> None:
 
 
 def run(do: str, **fields: Any) -> object:
-    for name in ("timeout", "max_wait", "ttl"):
+    for name in ("timeout", "max_wait", "ttl", "deadline"):
         if f"{name}_ms" in fields:
             fields[name] = fields.pop(f"{name}_ms") / 1000
     if do == "connect":
@@ -257,6 +257,8 @@ def run(do: str, **fields: Any) -> object:
         return hold(**fields)
     if "block" in fields:
         return reserve_and_cancel(**fields)
+    if deadline := fields.pop("deadline", None):
+        return asyncio.wait_for(getattr(current["client"], do)(**fields), deadline)
     return getattr(current["client"], do)(**fields)
 
 
@@ -293,6 +295,6 @@ if __name__ == "__main__":
             if inspect.iscoroutine(result):
                 result = asyncio.run_coroutine_threadsafe(result, loop).result()
             reply = {"result": result}
-        except (LeaseholdError, TypeError, ValueError) as error:
+        except (LeaseholdError, TimeoutError, TypeError, ValueError) as error:
             reply = {"error": f"{type(error).__name__}: {error}", "request_id": getattr(error, "request_id", None)}
         print(json.dumps(reply, default=describe), flush=True)

@@ -4,8 +4,8 @@ A driver is a program that uses one package. It reads a JSON command per line, a
 {"error", "request_id"}:
 
     connect                               creates the client that later commands use
-    check, peek, report, refund, reset    call it; with `expired`, Go passes a context whose deadline has passed,
-                                          and with `deadline_ms` one that ends after that time
+    check, peek, report, refund, reset    call it; with `expired`, Go passes a context whose deadline has passed;
+                                          with `deadline_ms`, the caller gives up after that time
     reserve, settle, renew, usage         call it; reserve is cancelled when the file `block` disappears
     set_override, list_overrides, remove_override
     hold                                  works while `block` exists, sets `true_cost` and `costs`, and fails if `crash`;

@@ -1,12 +1,13 @@
 """What every client promises."""
 
 import time
+from contextlib import suppress
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
 
-from harness import RULES, DriverError, Relay, Subject, polling, reserved_address, server
+from harness import RULES, DriverError, Relay, Subject, cancellable, polling, reserved_address, server
 
 
 def test_a_denial_is_a_decision(client: Subject) -> None:
@@ -85,6 +86,27 @@ def test_it_fails_over_from_a_killed_node(client: Subject, node: str) -> None:
 def test_it_fails_over_from_an_address_that_hangs(client: Subject, node: str) -> None:
     with reserved_address(hanging=True) as first:
         assert client.connect(addresses=[f"http://{first}", node], timeout_ms=4000).call()["remaining"] == [2]
+
+
+@cancellable
+@pytest.mark.parametrize("operation", ["check", "reserve"])
+def test_callers_with_short_deadlines_leave_an_address_that_hangs(client: Subject, node: str, operation: str) -> None:
+    with reserved_address(hanging=True) as first:
+        client.connect(addresses=[f"http://{first}", node], timeout_ms=1000)
+        for _ in range(40):
+            with suppress(DriverError):
+                assert client.call(operation, deadline_ms=200)["remaining"]
+                return
+    pytest.fail("no call has reached the second address")
+
+
+@pytest.mark.parametrize("client", ["python-async", "node"], indirect=True)
+def test_one_abandoned_call_is_no_failure_of_an_address(client: Subject, relay: Relay, node: str) -> None:
+    client.connect(addresses=[relay.address, node])
+    with relay.pause, pytest.raises(DriverError):
+        client.call(deadline_ms=50)
+    client.call(cost=2)
+    assert 2 in [call.body["cost"] for call in relay.calls]
 
 
 def test_an_overloaded_address_is_tried_last(client: Subject, relay: Relay, node: str) -> None:

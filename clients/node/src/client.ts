@@ -366,11 +366,20 @@ export class Client {
       try {
         const reply = decode(operation, await endpoint.post(`/v1/${operation}`, body, timeoutMs, signal));
         endpoint.avoidUntil = 0;
+        endpoint.unansweredSince = undefined;
         if (failures.length > 0) this.warn("failed over", failures.join("; "));
         if (reply.body.unknown_domain) this.warn("nothing is limited", `the domain "${call.domain}" has no rules`);
         return reply;
       } catch (error) {
-        if (error instanceof RejectedError || signal?.aborted) throw error;
+        if (error instanceof RejectedError) throw error;
+        if (signal?.aborted) {
+          // Callers that all give up before the timeout must still get away from an address that hangs.
+          endpoint.unansweredSince ??= started;
+          if (performance.now() - endpoint.unansweredSince >= timeoutMs) {
+            endpoint.avoidUntil = performance.now() + AVOID_MS;
+          }
+          throw error;
+        }
         remainingMs -= Math.min(timeoutMs, performance.now() - started);
         endpoint.avoidUntil = performance.now() + AVOID_MS;
         failures.push(`${endpoint.address}: ${describe(error)}`);

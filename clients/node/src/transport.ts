@@ -23,6 +23,8 @@ export interface Response {
 
 export class Endpoint {
   avoidUntil = 0;
+  /** The start of the first attempt that a caller abandoned after the last answer. */
+  unansweredSince?: number;
   #answeredAt = 0;
   #failedAt = 0;
   #calls = 0;

@@ -58,6 +58,7 @@ interface Command {
   crash?: boolean;
   request_id?: string;
   max_wait_ms?: number;
+  deadline_ms?: number;
   count_if?: Record<string, number[]>;
   trusted_proxies?: string[];
   forwarded_header?: string;
@@ -228,7 +229,8 @@ async function run(command: Command): Promise<unknown> {
     case "reserve":
     case "peek": {
       if (command.block) return reserveAndCancel(command);
-      const decision = await client[command.do](attributes, { cost, limits, requestId, maxWaitMs });
+      const signal = command.deadline_ms ? AbortSignal.timeout(command.deadline_ms) : undefined;
+      const decision = await client[command.do](attributes, { cost, limits, requestId, maxWaitMs, signal });
       const remaining = decision.matched.map((rule) => rule.remaining);
       return {
         status: decision.status,

@@ -378,7 +378,13 @@ class BaseClient(ABC):
                 endpoint.avoid_until = time.monotonic() + AVOID_SECONDS
                 failures.append(f"{endpoint.address}: {str(error) or 'timed out'}")
                 continue
-            endpoint.avoid_until = 0
+            except GeneratorExit:
+                # Callers that all give up before the timeout must still get away from an address that hangs.
+                since = endpoint.unanswered_since = endpoint.unanswered_since or started
+                if time.monotonic() - since >= timeout:
+                    endpoint.avoid_until = time.monotonic() + AVOID_SECONDS
+                raise
+            endpoint.avoid_until, endpoint.unanswered_since = 0, None
             if failures:
                 self._warn("failed over", "; ".join(failures))
             if reply.body.get("unknown_domain"):
