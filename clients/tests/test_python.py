@@ -121,9 +121,11 @@ def test_a_forked_child_does_not_settle_its_parents_hold(node: str) -> None:
     assert used(node, "quotas", user) == [12, 0]
 
 
-def test_an_interrupt_cancels_the_reservation(node: str, relay: Relay) -> None:
-    user = uuid4().hex
-    with subprocess.Popen([sys.executable, "-c", PROGRAM, relay.address, user], stderr=subprocess.DEVNULL) as process:
+@pytest.mark.parametrize("fault", ["", "lose reply"])
+def test_an_interrupt_cancels_the_reservation(node: str, relay: Relay, fault: str) -> None:
+    user, relay.fault = uuid4().hex, fault
+    command = [sys.executable, "-c", PROGRAM, f"{relay.address},{node}", user]
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as process:
         with relay.pause:
             relay.wait_for("reserve")
             process.send_signal(signal.SIGINT)
@@ -131,7 +133,7 @@ def test_an_interrupt_cancels_the_reservation(node: str, relay: Relay) -> None:
                 if len(relay.calls) > 1 or process.poll() is not None:
                     break
         assert process.wait(TIMEOUT_SECONDS) == -signal.SIGINT
-    assert ("/v1/settle" in relay.answered, used(node, "quotas", user)) == (True, [0, 0])
+    assert ("/v1/reserve" in relay.answered, used(node, "quotas", user)) == (True, [0, 0])
 
 
 def test_closing_does_not_wait_for_an_interrupted_settlement(relay: Relay) -> None:

@@ -83,6 +83,18 @@ def test_closing_waits_for_a_cancelled_call(client: Subject, relay: Relay, block
 
 
 @cancellable
+def test_a_cancelled_call_whose_reply_is_lost_releases_its_slot(
+    client: Subject, relay: Relay, node: str, block: str
+) -> None:
+    relay.fault = "lose reply"
+    with relay.pause, running(client.connect("quotas", addresses=[relay.address, node]), "reserve", block):
+        relay.wait_for("reserve")
+    client.driver("close")
+    assert "/v1/reserve" in relay.answered
+    assert client.connect("quotas").call("peek")["remaining"] == [100, 1]
+
+
+@cancellable
 def test_closing_waits_for_a_cancelled_turn(client: Subject, relay: Relay, block: str) -> None:
     relay.delays["/v1/settle"] = 0.1
     client.connect("queued", addresses=[relay.address]).call()

@@ -1,7 +1,6 @@
 """The blocking and the asyncio client, which do the I/O for the steps of _operations."""
 
 import asyncio
-import json
 import os
 import threading
 import time
@@ -11,7 +10,7 @@ from functools import cached_property
 from typing import Any, Self, cast
 
 from ._messages import Attributes, Decision, LeaseholdError, Limits, Override, Usage, decode
-from ._operations import BaseClient, Hold, Post, Steps, T, Turn
+from ._operations import AVOID_SECONDS, BaseClient, Hold, Post, Steps, T, Turn
 from ._transport import AsyncPool, Endpoint, Pool, Response
 
 # An event loop refers to its tasks only weakly.
@@ -168,11 +167,8 @@ class Client(BaseClient):
         except OSError:
             raise
         except BaseException:
-            # Only the response has the id that releases the slot. The server repeats it for the same request id.
-            if step.cancel_if_abandoned and "request_id" in json.loads(step.body):
-                with suppress(OSError, LeaseholdError):
-                    response = pool.post(step.path, step.body, step.timeout)
-                    self._run(self._cancel(decode("reserve", *response).decision()))
+            if step.cancel_if_abandoned:
+                self._run(self._cancel_unanswered(step.body))
             raise
 
     def _wait(self, turn: Turn) -> None:
@@ -365,12 +361,17 @@ class AsyncClient(BaseClient):
         try:
             return await asyncio.shield(task)
         except asyncio.CancelledError:
-            self._finish_before_close(self._abandon(task))
+            self._finish_before_close(self._abandon(step, task))
             raise
 
-    async def _abandon(self, reserving: asyncio.Task[Response]) -> None:
-        with suppress(OSError, LeaseholdError):
-            await self._run(self._cancel(decode("reserve", *await reserving).decision()))
+    async def _abandon(self, step: Post, reserving: asyncio.Task[Response]) -> None:
+        with suppress(LeaseholdError):
+            try:
+                steps = self._cancel(decode("reserve", *await reserving).decision())
+            except OSError:
+                step.endpoint.avoid_until = time.monotonic() + AVOID_SECONDS
+                steps = self._cancel_unanswered(step.body)
+            await self._run(steps)
 
     async def _wait(self, turn: Turn) -> None:
         hold = self._keep(turn.decision)

@@ -1,5 +1,6 @@
 """Failover, deadlines and waiting. Each operation is written once, as a generator of I/O steps that both clients run."""
 
+import json
 import logging
 import math
 import os
@@ -311,6 +312,13 @@ class BaseClient(ABC):
             yield from self._settle_or_retry(decision.reservation, 0)
         except LeaseholdError as error:
             self._warn("settling failed", error)
+
+    def _cancel_unanswered(self, body: bytes) -> Steps[None]:
+        """Only the response has the id that releases the slot. The server repeats it for the same request id."""
+        if "request_id" in json.loads(body):
+            with suppress(LeaseholdError):
+                reply = yield from self._send_body("reserve", body)
+                yield from self._cancel(reply.decision())
 
     def _settle_or_retry(
         self, reservation: str | None, cost: int | None = None, costs: Mapping[str, int] | None = None
