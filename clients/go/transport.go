@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
 	"strconv"
 	"sync/atomic"
@@ -79,13 +80,18 @@ func (e *endpoint) post(ctx context.Context, operation string, body []byte, time
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	// Connecting uses up part of the timeout. net/http calls GotConn before it writes the headers, also for a retry.
+	started, remainingMs := time.Now(), []string{""}
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) {
+		remainingMs[0] = strconv.FormatInt(max(1, (timeout-time.Since(started)).Milliseconds()), 10)
+	}})
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, e.origin+"/v1/"+operation, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
 	request.Header = http.Header{
 		"Content-Type":         {"application/json"},
-		"X-Request-Timeout-Ms": {strconv.FormatInt(max(1, timeout.Milliseconds()), 10)},
+		"X-Request-Timeout-Ms": remainingMs,
 		// Not sent. It lets net/http retry when the server has closed an idle connection.
 		"Idempotency-Key": nil,
 	}

@@ -29,6 +29,7 @@ import json
 import os
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -231,7 +232,19 @@ class Relay(ThreadingHTTPServer):
         """Replies are marked as if a failure mode had decided another rule."""
         self.pause = threading.Lock()
         """Calls wait while a case holds it."""
+        self.tls: ssl.SSLContext | None = None
         threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
+
+    def use_slow_tls(self, ca: str, seconds: float) -> None:
+        """Serves the node certificate next to `ca`, and delays each handshake."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(ca.replace("ca.pem", "node-one.pem"), ca.replace("ca.pem", "node-one.key"))
+        context.sni_callback = lambda *_: time.sleep(seconds)
+        self.tls, self.address = context, self.address.replace("http:", "https:")
+
+    def get_request(self) -> tuple[socket.socket, Any]:
+        connection, peer = super().get_request()
+        return self.tls.wrap_socket(connection, server_side=True) if self.tls else connection, peer
 
     def wait_for(self, operation: str, count: int = 1) -> Call:
         for _ in polling(f"{operation} has been called {count} times"):

@@ -49,6 +49,12 @@ def test_calls_share_a_connection_and_carry_their_deadline(client: Subject, rela
     assert all(20_000 < int(call.headers["x-request-timeout-ms"]) <= 40_000 for call in relay.calls)
 
 
+def test_the_deadline_excludes_the_time_to_connect(client: Subject, relay: Relay, secure: dict[str, Any]) -> None:
+    relay.use_slow_tls(secure["tls"]["ca"], 0.2)
+    assert client.connect(addresses=[relay.address], tls=secure["tls"], timeout_ms=40_000).call()["status"] == 200
+    assert 20_000 < int(relay.calls[0].headers["x-request-timeout-ms"]) < 39_850
+
+
 def test_a_closed_idle_connection_is_no_outage(client: Subject, relay: Relay) -> None:
     relay.fault = "close"
     client.connect(addresses=[relay.address])

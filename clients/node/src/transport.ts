@@ -2,7 +2,7 @@
 
 import http from "node:http";
 import https from "node:https";
-import { type ConnectionOptions, createSecureContext } from "node:tls";
+import { type ConnectionOptions, createSecureContext, TLSSocket } from "node:tls";
 import { urlToHttpOptions } from "node:url";
 
 /**
@@ -83,9 +83,11 @@ export class Endpoint {
     return new Promise((resolve, reject) => {
       const timeoutMs = Math.max(1, Math.floor(remainingMs));
       const tickMs = Math.ceil(timeoutMs / TICKS);
-      const headers = { ...this.#headers, "content-length": body.length, "x-request-timeout-ms": timeoutMs };
+      const headers = { ...this.#headers, "content-length": body.length };
       const request = http.request({ ...this.#target, path, headers, signal });
+      let tickedAt = performance.now();
       const timer = setInterval(() => {
+        tickedAt = performance.now();
         remainingMs -= tickMs;
         // Timers run before I/O. Read a response that has arrived before giving up.
         if (remainingMs <= 0) setImmediate(() => request.destroy(new Error("timed out")));
@@ -106,7 +108,15 @@ export class Endpoint {
         });
         response.on("end", () => resolve({ status: response.statusCode ?? 0, headers: response.headers, text }));
       });
-      request.end(body);
+      const write = () => {
+        const leftMs = remainingMs - Math.min(tickMs, performance.now() - tickedAt);
+        request.setHeader("x-request-timeout-ms", Math.max(1, Math.floor(leftMs))).end(body);
+      };
+      // Connecting uses up part of the timeout.
+      request.on("socket", (socket) => {
+        if (socket.connecting) socket.once(socket instanceof TLSSocket ? "secureConnect" : "connect", write);
+        else write();
+      });
     });
   }
 

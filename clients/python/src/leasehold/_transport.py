@@ -237,7 +237,7 @@ async def _ticking_timeout(seconds: float) -> AsyncIterator[Callable[[], float]]
     async with asyncio.timeout(None) as timeout:
         timer = loop.call_later(seconds / TICKS, tick)
         try:
-            yield lambda: seconds * ticks / TICKS
+            yield lambda: seconds * (ticks - 1) / TICKS + max(0, timer.when() - loop.time())
         finally:
             timer.cancel()
 
