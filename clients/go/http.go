@@ -5,6 +5,7 @@ package leasehold
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -34,7 +35,7 @@ func (c *Client) Handler(next http.Handler, options Options) http.Handler {
 		case len(options.CountIf) == 0:
 			next.ServeHTTP(w, r)
 		default:
-			respond := func(status int) { gate.Respond(r.Context(), admission, status) }
+			respond := func(status int) { gate.Respond(withoutOwnTimeout(r.Context()), admission, status) }
 			// The first status counts, so this one applies only after a panic.
 			defer respond(http.StatusInternalServerError)
 			next.ServeHTTP(&statusWriter{w, respond}, r)
@@ -48,6 +49,15 @@ func (c *Client) Handler(next http.Handler, options Options) http.Handler {
 func (c *Client) reserveDespiteCancel(ctx context.Context, request call) (Decision, error) {
 	r, err := c.send(context.WithoutCancel(ctx), "reserve", request)
 	return c.conclude(ctx, request, r, err)
+}
+
+// withoutOwnTimeout keeps an expired deadline from passing for a disconnect. In net/http only the application sets one,
+// while in gRPC the caller does.
+func withoutOwnTimeout(ctx context.Context) context.Context {
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return context.WithoutCancel(ctx)
+	}
+	return ctx
 }
 
 // addHeaders keeps what another limiter has set: its list items, and its X-RateLimit-* if it has less remaining.

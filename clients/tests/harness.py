@@ -21,6 +21,7 @@ GET /myOrgs/{org}/apiKeys. They sleep for x-sleep-ms, then answer "handled" with
 They wait while the file x-block exists. With x-stream, they stream while that file exists, and "crash" comes afterwards.
 In Node and Go, a request with Upgrade gets a 101 on the bare socket, which stays open until the end user closes it.
 With x-status, Node refuses it on the bare socket, as ws does, and Go calls WriteHeader first, as coder/websocket does.
+With x-timeout-ms, net/http gives the request that timeout before the middleware, and answers when its context ends.
 The middleware takes the attribute `user` from x-user, the cost from x-cost and the limit of the rule `tokens` from
 x-limit. It skips requests with x-skip. With `stacked`, a second limiter follows, which sends x-user as `inner`.
 """

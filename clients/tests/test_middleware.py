@@ -265,6 +265,16 @@ def test_a_server_error_is_free(app: Subject) -> None:
         app.expect_remaining([2, 19])
 
 
+@pytest.mark.parametrize("app", ["net-http"], indirect=True)
+def test_the_applications_timeout_is_free_but_a_disconnect_is_not(app: Subject, relay: Relay) -> None:
+    app.connect("statuses", addresses=[relay.address]).serve(count_if={"*": [200]})
+    assert app.request(x_timeout_ms=10, x_status=504).status == 504
+    assert app.call("peek")["remaining"] == [3, 20]
+    with app.start(x_timeout_ms=60_000, x_status=504):
+        app.expect_remaining([2, 19])
+    assert not relay.wait_for("settle", 2).body.get("costs")
+
+
 def test_a_free_request_credits_only_its_own_charge(app: Subject, block: str) -> None:
     app.connect("quotas").serve(count_if={"*": [401]})
     with app.start(x_block=block, x_cost=70) as connection:

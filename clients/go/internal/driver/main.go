@@ -265,6 +265,9 @@ func application(c command) http.Handler {
 			sendChunk(w)
 			<-closed
 		}
+		if r.Header.Get("x-timeout-ms") != "" {
+			<-r.Context().Done()
+		}
 		w.WriteHeader(work(r.Header.Get))
 		whileExists(r.Context(), r.Header.Get("x-stream"), func() { sendChunk(w) })
 		if r.Header.Get("x-status") == "crash" {
@@ -294,6 +297,11 @@ func application(c command) http.Handler {
 		}()
 		if r.Header.Get("x-plain-writer") != "" {
 			w = struct{ http.ResponseWriter }{w}
+		}
+		if ms := r.Header.Get("x-timeout-ms"); ms != "" {
+			ctx, cancel := context.WithTimeout(r.Context(), must(time.ParseDuration(ms+"ms")))
+			defer cancel()
+			r = r.WithContext(ctx)
 		}
 		protected.ServeHTTP(w, r)
 	})
