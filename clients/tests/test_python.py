@@ -32,12 +32,13 @@ def used(node: str, domain: str, user: str) -> list[int]:
         return [usage.used for usage in client.usage({"user": user})]
 
 
-def limit(app: FastAPI, node: str, domain: str, user: str) -> None:
+def limit(app: FastAPI, node: str, domain: str, user: str, **more: Any) -> None:
     app.add_middleware(
         RateLimitMiddleware,
         client=AsyncClient(**options(node, domain)),
         attributes=lambda _: {"user": user},
         count_if={"*": lambda status: status < 500},
+        **more,
     )
 
 
@@ -84,6 +85,23 @@ def test_an_exception_after_a_disconnect_stays_charged(node: str) -> None:
     with suppress(ClientDisconnect):
         request_and_disconnect(app)
     assert used(node, "basic", user) == [1]
+
+
+@pytest.mark.parametrize(("status", "tokens"), [(200, 1), (500, 0)])
+def test_a_cost_of_none_is_one_token_under_count_if(node: str, status: int, tokens: int) -> None:
+    app, user = FastAPI(), uuid4().hex
+    app.routes.append(Route("/", lambda _: Response(status_code=status)))
+    limit(app, node, "basic", user, cost=lambda _: None)
+    request_and_disconnect(app)
+    assert used(node, "basic", user) == [tokens]
+
+
+def test_a_cost_of_none_waits_for_a_shapers_turn(node: str) -> None:
+    user, started = uuid4().hex, time.monotonic()
+    untyped: dict[str, Any] = {"cost": None}
+    with Client(**options(node, "shaped")) as client:
+        assert all(client.check({"user": user}, **untyped) for _ in range(3))
+    assert time.monotonic() - started > 0.19
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,8 @@ class Options(TypedDict, Generic[R], total=False):
 
     attributes: Callable[[R], Attributes]
     """Adds to the default attributes, or replaces some."""
-    cost: Callable[[R], int]
+    cost: Callable[[R], int | None]
+    """None is the default of 1."""
     limits: Callable[[R], Limits | Awaitable[Limits | None] | None]
     """The customer's own limits. In ASGI middleware, the function may be async."""
     skip: Callable[[R], bool]
@@ -116,7 +117,7 @@ class Gate(Generic[R]):
         if isawaitable(limits):
             limits = yield limits
         # Without a request id and a full reservation, a sidecar can answer from its leases.
-        slots_only = not (self._count_if and cost)
+        slots_only = not self._count_if or cost == 0
         max_wait = options.get("max_wait", 0)
         with self._client._delaying_close():
             try:

@@ -144,7 +144,7 @@ class BaseClient(ABC):
         self,
         operation: str,
         attributes: Attributes,
-        cost: int,
+        cost: int | None,
         request_id: str | None,
         max_wait: float,
         *,
@@ -191,7 +191,7 @@ class BaseClient(ABC):
             self._warn(f"unavailable, so checks {self._on_unavailable}", error)
             return fallback(allow=self._on_unavailable == "allow")
         decision = reply.decision()
-        if decision.allowed and call["cost"] and reply.body.get("wait_ms"):
+        if decision.allowed and call["cost"] != 0 and reply.body.get("wait_ms"):
             yield Turn(decision, reply.body["wait_ms"] / 1000, cancel_if_abandoned)
         return decision
 
