@@ -159,6 +159,8 @@ impl<L: Clone> Wallet<L> {
         } else if entry.has_cached_denial(now) && entry.leases.held(now) == 0 {
             CheckOutcome::Answered(entry.cached_denial(now))
         } else if entry.waiters.len() >= settings.waiters_max || (cost > 1 && !entry.is_leasable) {
+            // Only a lease request shows whether the owner leases again.
+            entry.wants_prefetch |= !entry.is_leasable;
             CheckOutcome::NoRoom
         } else {
             self.next_ticket += 1;

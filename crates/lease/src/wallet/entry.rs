@@ -560,6 +560,7 @@ impl<L> Entry<L> {
             end,
             before_end,
             backoff_ends,
+            (self.report_after > now && held).then_some(self.report_after),
             opens,
             expires,
             self.waiters.paused_until(now),

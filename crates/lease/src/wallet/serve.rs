@@ -39,6 +39,7 @@ impl<L> Entry<L> {
     ) {
         self.count_demand_and_expire(shared, now);
         self.leases.acknowledge(&in_flight.ask.usage);
+        self.report_after = BootTime(0);
         let decided_at = self.measure(in_flight, shared, now);
         self.owner_state = OwnerState {
             remaining: leased.remaining,
@@ -162,7 +163,7 @@ impl<L> Entry<L> {
 
     fn serve(&mut self, leased: &LeaseReply, shared: &mut Shared, now: BootTime) {
         let mut sync = leased.sync;
-        let mut earlier_still_waits = false;
+        let (mut earlier_still_waits, mut has_denied) = (false, false);
         self.empty_cell(now);
         for mut waiter in self.waiters.take_all() {
             let served = match waiter.requester {
@@ -182,6 +183,7 @@ impl<L> Entry<L> {
                         && matches!(answer, Some(Answer::Denied { .. }))
                         && waiter.await_recall(self.round_trip(shared), now);
                     let answer = answer.filter(|_| !retries);
+                    has_denied |= matches!(answer, Some(Answer::Denied { .. }));
                     answer.map(|answer| shared.events.push_back(Event::Answered { ticket, answer }))
                 }
                 Requester::Child { id, .. } => {
@@ -197,6 +199,10 @@ impl<L> Entry<L> {
                 waiter.is_in_sent_request = false;
                 self.waiters.push(waiter);
             }
+        }
+        if has_denied {
+            // Requests that overlap would otherwise keep tokens that are too few for any of them.
+            shared.totals.returned += self.leases.return_recalled();
         }
         // Charged tokens that no waiter took are wasted.
         shared.totals.sync_lost += sync;

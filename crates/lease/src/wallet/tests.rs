@@ -1,6 +1,7 @@
 //! One wallet, one key, and an owner whose replies the tests supply.
 
 mod bypass;
+mod returns;
 mod shares;
 
 use leasehold_limit::{Decision, RetryAfter};
@@ -465,18 +466,6 @@ fn a_rejected_lease_request_frees_the_key_for_another() {
 }
 
 #[test]
-fn a_rejected_return_is_repeated_after_a_pause() {
-    let mut holder = new_holder();
-    holder.take_lease(1, 9, 0);
-    holder.wallet.return_all(ms(20));
-    let sent = holder.next_request(20);
-    holder.wallet.handle_refused(sent.id, ms(21));
-    holder.assert_no_request(21);
-    holder.run_timers(100);
-    assert_eq!(holder.next_request(100).ask.usage, sent.ask.usage);
-}
-
-#[test]
 fn bounds_turn_newcomers_away() {
     let settings = Settings { keys_max: 1, waiters_max: 1, ..Settings::default() };
     let mut wallet = Wallet::new(EDGE, SESSION, settings);
@@ -523,41 +512,6 @@ fn draining_returns_everything_and_takes_no_new_lease() {
 }
 
 #[test]
-fn a_lease_that_comes_after_its_end_goes_back_whole() {
-    let mut holder = new_holder();
-    let _ticket = holder.queue_check(1, 0);
-    let sent = holder.next_request(0);
-    let short = LeaseReply {
-        lease: Some(LeaseId(1)),
-        granted: 9,
-        lifetime: Nanos::from_millis(100),
-        ..empty_reply()
-    };
-    let answers = holder.deliver_reply(sent.id, &LeaseReply { sync: 1, ..short }, 150);
-    assert!(is_admitted_from(&answers[0].1, TokenSource::Owner));
-    assert_eq!(holder.wallet.held(KEY, ms(150)), 0);
-    assert_eq!(holder.next_request(150).ask.usage[0].returned_total, 9);
-}
-
-#[test]
-fn a_lease_is_returned_however_late_its_owner_granted_it() {
-    for (lifetime_ms, has_refusals_by_other_limits) in [(100, false), (5_000, true)] {
-        let mut holder = new_holder();
-        let _ticket = holder.queue_check(1, 0);
-        let sent = holder.next_request(0);
-        if has_refusals_by_other_limits {
-            let unspent = Decision { allowed: true, remaining: 50, ..Decision::NOT_EVALUATED };
-            holder.wallet.handle_decided_elsewhere(KEY, &"limit", 1, &unspent, ms(1_500));
-        }
-        let lifetime = Nanos::from_millis(lifetime_ms);
-        let late = LeaseReply { lease: Some(LeaseId(1)), granted: 9, sync: 1, lifetime, ..empty_reply() };
-        holder.deliver_reply(sent.id, &late, 1_600);
-        let returned = Usage { lease: LeaseId(1), spent_total: 0, returned_total: 9 };
-        assert_eq!(holder.next_request(1_600).ask.usage, [returned], "{lifetime_ms} ms");
-    }
-}
-
-#[test]
 fn a_request_for_more_than_there_is_consumes_nothing() {
     let mut holder = new_holder();
     let _ticket = holder.queue_check(100, 0);
@@ -594,6 +548,18 @@ fn a_multi_token_request_on_an_unleased_limit_needs_an_exact_check() {
     holder.deliver_reply(sent.id, &LeaseReply { sync: 10, ..empty_reply() }, ROUND_TRIP_MS);
     assert!(matches!(holder.check_at(2, 20), CheckOutcome::NoRoom));
     let _ticket = holder.queue_check(1, 20);
+}
+
+#[test]
+fn multi_token_requests_find_out_when_a_limit_is_leased_again() {
+    let mut holder = new_holder();
+    holder.queue_ten_checks(0);
+    let sent = holder.next_request(0);
+    holder.deliver_reply(sent.id, &LeaseReply { sync: 10, ..empty_reply() }, ROUND_TRIP_MS);
+    assert!(matches!(holder.check_at(5, 1_100), CheckOutcome::NoRoom));
+    let probe = holder.next_request(1_100);
+    holder.deliver_reply(probe.id, &full_grant(&probe.ask, 1), 1_110);
+    assert!(!matches!(holder.check_at(5, 1_120), CheckOutcome::NoRoom));
 }
 
 #[test]
