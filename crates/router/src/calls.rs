@@ -497,15 +497,16 @@ fn classify(
             (Some(Attempt::Answered { latency: Some(now.since(flight.sent_at)) }), None)
         }
         Response::Failed(AttemptError::Overloaded, _) => (None, Some(AttemptError::Overloaded)),
+        // A leader that drops a message at its deadline answers `Unknown`. One that has stepped down will say so next time.
+        Response::TimedOut | Response::Failed(AttemptError::Unknown, None) if flight.cut_short => {
+            (Some(Attempt::CallerTimedOut { sent_at: flight.sent_at }), unless_unsent(true))
+        }
         // Only this node knows whether it leads. The route never learns of local attempts, so it would keep such a hint.
         Response::Failed(failed, hint) => {
             (Some(Attempt::Redirected { hint: hint.filter(|hint| *hint != me) }), Some(failed))
         }
         Response::Unreachable { sent } => (Some(Attempt::Unreachable), unless_unsent(sent)),
         Response::Malformed { sent } => (Some(Attempt::Silent), unless_unsent(sent)),
-        Response::TimedOut if flight.cut_short => {
-            (Some(Attempt::CallerTimedOut { sent_at: flight.sent_at }), unless_unsent(true))
-        }
         Response::TimedOut => (Some(Attempt::Silent), unless_unsent(true)),
     }
 }

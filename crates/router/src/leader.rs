@@ -389,7 +389,7 @@ impl<T> Leader<T> {
         self.uncommitted.applied();
         self.registrations.end_entry();
         self.transfers.failed(entry.at);
-        waiters.into_iter().for_each(|waiter| self.finish(waiter.ticket, Err(error)));
+        waiters.into_iter().for_each(|waiter| self.fail(waiter, error));
     }
 
     /// Fails the waiting batches because the replica no longer serves. Their routers retry
@@ -397,11 +397,11 @@ impl<T> Leader<T> {
     pub fn step_down(&mut self) {
         let unanswered = self.in_flight.as_mut().map(|(_, waiters)| std::mem::take(waiters));
         for waiter in unanswered.into_iter().flatten() {
-            self.finish(waiter.ticket, Err(AttemptError::Unknown));
+            self.fail(waiter, AttemptError::Unknown);
         }
         (self.commands_waiting, self.wants_tick, self.reports_due) = (0, false, None);
         for waiter in std::mem::take(&mut self.waiting) {
-            self.finish(waiter.ticket, Err(AttemptError::NotLeader));
+            self.fail(waiter, AttemptError::NotLeader);
         }
     }
 
@@ -434,6 +434,16 @@ impl<T> Leader<T> {
 
     fn finish(&mut self, ticket: Option<T>, replies: Result<Vec<Reply>, AttemptError>) {
         self.finished.extend(ticket.map(|ticket| (ticket, replies)));
+    }
+
+    /// `NotLeader` promises that nothing was charged, also not from memory. An overload stays one, because an unknown outcome
+    /// could fail open.
+    fn fail(&mut self, waiter: Waiter<T>, error: AttemptError) {
+        let is_charged = waiter.replies.iter().flatten().any(|reply| {
+            matches!(reply, Reply::Acquired(acquired) if acquired.admitted && acquired.decisions.iter().any(|decision| decision.granted > 0))
+        });
+        let is_unknown = is_charged && error == AttemptError::NotLeader;
+        self.finish(waiter.ticket, Err(if is_unknown { AttemptError::Unknown } else { error }));
     }
 
     fn follow_replica(&mut self, replica: Replica<'_>) {

@@ -26,7 +26,8 @@ impl BatchSize {
     /// Counts a batch in, unless that would exceed a bound. The first always fits.
     pub(crate) fn add(&mut self, batch: &Batch) -> bool {
         let (commands, weight) = (self.commands + batch.commands.len(), self.weight + weight(batch));
-        let fits = self.weight == 0 || (commands <= BATCH_COMMANDS_MAX && weight <= WEIGHT_MAX);
+        // The router adds one item, its own session's acknowledgement.
+        let fits = self.weight == 0 || (commands <= BATCH_COMMANDS_MAX && weight < WEIGHT_MAX);
         if fits {
             *self = Self { commands, weight };
         }

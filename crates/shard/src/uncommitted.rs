@@ -37,6 +37,8 @@ pub struct Uncommitted {
     usage: Usage,
     /// The counters that the commands in flight name.
     in_flight: BTreeSet<Key>,
+    /// The timestamp of their entry, if the shard's time shows when that is applied.
+    entry_at: Option<Stamp>,
     /// The units that checks from memory must leave for [queued ones](Self::reserve).
     reserved: BTreeMap<Key, u64>,
     replies: RecentReplies,
@@ -239,8 +241,9 @@ impl Uncommitted {
         mem::take(&mut self.usage)
     }
 
-    /// Adds counters that the entry in flight changes without a command.
-    pub fn also_in_flight(&mut self, keys: impl Iterator<Item = Key>) {
+    /// Notes the timestamp of the entry in flight, and the counters that it changes without a command.
+    pub fn complete_entry(&mut self, shard: &Shard, at: Stamp, keys: impl Iterator<Item = Key>) {
+        self.entry_at = (shard.last() < at).then_some(at);
         self.in_flight.extend(keys);
     }
 
@@ -269,6 +272,10 @@ impl Uncommitted {
         at: Stamp,
     ) -> Option<TouchedCounter> {
         let counter = self.counters.get(&key)?;
+        // The shard has an entry a moment before its leader is told. Only the shard has the effect of its commands.
+        if self.entry_at.is_some_and(|entry| shard.last() >= entry) && self.in_flight.contains(&key) {
+            return None;
+        }
         let own = &counter.spec;
         let is_converted = !own.limit.has_same_parameters(&spec.limit);
         if is_converted && (spec.version < own.version || own.limit.fresh_at(&counter.state) <= at) {

@@ -275,17 +275,24 @@ fn a_slow_leader_gets_a_late_check_once_and_is_not_skipped() {
         Limit::new(Algorithm::SlidingLog, 5, Nanos::from_secs(1)).unwrap().with_when_late(WhenLate::Charge);
     let limits = vec![LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit }];
     let batch = Batch { limits, commands: vec![Command::Acquire(Acquire::default())], ..Batch::default() };
-    let mut node = Node::new();
-    let (mut late, _) =
-        node.calls.start(SHARD, Request::Commands(Arc::new(batch)), node.now + FOLLOW_UP_MAX, None);
-    let sent = node.poll().remove(0);
+    // Either side may be the first to notice the deadline.
+    for response in [Response::TimedOut, Response::Failed(AttemptError::Unknown, None)] {
+        let mut node = Node::new();
+        let (mut late, _) = node.calls.start(
+            SHARD,
+            Request::Commands(Arc::new(batch.clone())),
+            node.now + FOLLOW_UP_MAX,
+            None,
+        );
+        let sent = node.poll().remove(0);
 
-    node.now = node.now + sent.timeout;
-    node.respond(&sent, Response::TimedOut);
+        node.now = node.now + sent.timeout;
+        node.respond(&sent, response);
 
-    assert!(node.poll().is_empty());
-    assert_eq!(outcome(&mut late), Some(Err(RequestError::Deadline)));
-    let _next = node.start(1);
-    let leader_only = |_| Leaders::Elsewhere { followed: Some(sent.to), others: Vec::new() };
-    assert_eq!(node.calls.poll(node.now, leader_only).0.len(), 1);
+        assert!(node.poll().is_empty());
+        assert_eq!(outcome(&mut late), Some(Err(RequestError::Deadline)));
+        let _next = node.start(1);
+        let leader_only = |_| Leaders::Elsewhere { followed: Some(sent.to), others: Vec::new() };
+        assert_eq!(node.calls.poll(node.now, leader_only).0.len(), 1);
+    }
 }

@@ -56,7 +56,7 @@ impl<T> Leader<T> {
     fn build_entry(&mut self, replica: Replica<'_>) -> Next {
         let at = replica.at;
         (self.wants_flush, self.reports_due) = (false, None);
-        let mut waiters = self.gather(at);
+        let mut waiters = self.gather(replica);
         if supports_recalls(replica) {
             self.defer_in_entry(replica, &mut waiters);
         }
@@ -90,7 +90,7 @@ impl<T> Leader<T> {
             && self.recent_checks[0].is_some_and(|check| at.since(check) < DEMAND_WINDOW);
         let holder = (renew || self.lease_renewed).then_some(self.holder);
         let usage = if holder.is_some() { self.uncommitted.start_entry(&batch) } else { Default::default() };
-        self.uncommitted.also_in_flight(exchange.keys());
+        self.uncommitted.complete_entry(replica.shard, at, exchange.keys());
         self.exchange = (exchange, replica.shard.overshoot());
         (self.lease_renewed, self.proposed_at) = (renew, at);
         let entry = Arc::new(Entry { at, batch, usage, holder, renew, refill });
@@ -109,27 +109,29 @@ impl<T> Leader<T> {
     }
 
     /// Drops a waiter whose deadline has passed. No entry may be in flight.
-    pub(super) fn expire(&mut self, waiter: Waiter<T>, at: Stamp) {
+    pub(super) fn expire(&mut self, waiter: Waiter<T>, Replica { shard, at, .. }: Replica<'_>) {
         // A retry would charge the check only to roll it back. That commit would make the counter's next checks late in turn.
         for command in waiter.batch.commands.iter().filter(|_| waiter.has_short_timeout) {
             if let Command::Acquire(acquire) = command
                 && late::rolls_back(&waiter.batch.limits, acquire)
+                // If an earlier copy was committed, its rollback needs that reply.
+                && acquire.id.is_none_or(|id| shard.cached_reply(id).is_none())
             {
                 self.uncommitted.abandon(acquire, at);
             }
         }
-        self.finish(waiter.ticket, Err(AttemptError::Unknown));
+        self.fail(waiter, AttemptError::Unknown);
     }
 
     /// The oldest waiters that fit into one entry. Those that have expired are finished instead.
-    fn gather(&mut self, at: Stamp) -> Vec<Waiter<T>> {
-        let (mut waiters, mut size) = (Vec::new(), BatchSize::default());
+    fn gather(&mut self, replica: Replica<'_>) -> Vec<Waiter<T>> {
+        let (at, mut waiters, mut size) = (replica.at, Vec::new(), BatchSize::default());
         while let Some(waiter) =
             self.waiting.pop_front_if(|waiter| waiter.deadline <= at || size.add(&waiter.batch))
         {
             self.commands_waiting -= waiter.batch.commands.len();
             if waiter.deadline <= at {
-                self.expire(waiter, at);
+                self.expire(waiter, replica);
             } else {
                 waiters.push(waiter);
             }

@@ -21,7 +21,7 @@ impl<T> Leader<T> {
         for mut waiter in mem::take(&mut self.waiting) {
             if waiter.deadline <= replica.at {
                 self.commands_waiting -= waiter.batch.commands.len();
-                self.expire(waiter, replica.at);
+                self.expire(waiter, replica);
                 continue;
             }
             let (limits, commands) = (&waiter.batch.limits, &waiter.batch.commands);
