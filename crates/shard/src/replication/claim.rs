@@ -254,12 +254,16 @@ impl Guard {
 
         let (need, rank) = if own.claiming_since.is_some() { (own.need, own.rank()) } else { (0, 0) };
         let lifetime = if claims_last_units {
-            Nanos(reset_after.0.saturating_add(LIFETIME.0)).min(IDLE_LIFETIME_MAX)
+            let with_drift = reset_after.0.saturating_add(reset_after.0 / (DRIFT_DIVISOR - 1));
+            Nanos(with_drift.saturating_add(LIFETIME.0)).min(IDLE_LIFETIME_MAX)
         } else {
             LIFETIME
         };
-        let renews =
-            own.units > 0 && own.requested_at == at && announced.until.since(at).0 < lifetime.0 / 4 * 3;
+        // A long claim is unusable long before it expires at the others.
+        let usable_until =
+            self.unstable_events.iter().fold(own.confirmed_until, |until, events| until.max(events.until));
+        let left = announced.until.min(usable_until).since(at);
+        let renews = own.units > 0 && own.requested_at == at && left.0 < lifetime.0 / 4 * 3;
         let lasts = match kept_until {
             _ if claim_increase > 0 || renews => lifetime,
             Some(until) if has_room && !is_active && own.units > 0 && announced.until < until => {

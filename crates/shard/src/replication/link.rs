@@ -149,9 +149,12 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
                 (*before, *after) = (0, 0)
             }
             (
-                Change::Claim { claim_increase: old, replaces_earlier_claim: first, .. },
+                Change::Claim { claim: old_claim, claim_increase: old, replaces_earlier_claim: first },
                 Change::Claim { claim, claim_increase, replaces_earlier_claim },
             ) => {
+                if claim.units > 0 {
+                    claim.lasts = claim.lasts.max(earlier.at.after(old_claim.lasts).since(at));
+                }
                 *replaces_earlier_claim = *first;
                 *claim_increase = claim_increase.saturating_add(*old).min(claim.units)
             }
@@ -183,18 +186,30 @@ mod tests {
     use super::*;
     use crate::LimitSpec;
 
+    fn event(at: Stamp, change: Change) -> Event {
+        let limit = Limit::new(Algorithm::SlidingLog, 1, Nanos::from_secs(60)).expect("valid");
+        let spec = LimitSpec { tenant: TenantId(0), version: RulesVersion(0), since: Stamp::ZERO, limit };
+        Event { key: Key::MIN, spec: Arc::new(spec), version: 1, at, change }
+    }
+
+    #[test]
+    fn a_backlog_keeps_the_expiry_of_a_claim() {
+        let claim_for = |seconds| {
+            let mut claim = super::super::claim::Claim::default();
+            (claim.units, claim.lasts) = (1, Nanos::from_secs(seconds));
+            Change::Claim { claim, claim_increase: 0, replaces_earlier_claim: true }
+        };
+        let mut events = vec![event(Stamp::ZERO, claim_for(8))];
+        merge(&mut events, event(Stamp::ZERO.after(Nanos::from_secs(3)), claim_for(0)));
+        assert_eq!(events.into_iter().map(|event| event.change).collect::<Vec<_>>(), [claim_for(5)]);
+    }
+
     #[test]
     fn a_backlog_sums_the_corrections_of_its_last_lockout() {
-        let limit = Limit::new(Algorithm::SlidingLog, 1, Nanos::from_secs(60)).expect("valid");
-        let spec =
-            Arc::new(LimitSpec { tenant: TenantId(0), version: RulesVersion(0), since: Stamp::ZERO, limit });
         let correction = |before, after| Change::LockoutCorrection { before, after };
         let (lockout, mut events) = (Change::Lockout { shortfall: 9 }, Vec::new());
         for change in [correction(7, 1), lockout.clone(), correction(5, 2), correction(5, 6)] {
-            merge(
-                &mut events,
-                Event { key: Key::MIN, spec: Arc::clone(&spec), version: 1, at: Stamp(1), change },
-            );
+            merge(&mut events, event(Stamp(1), change));
         }
         let changes: Vec<_> = events.into_iter().map(|event| event.change).collect();
         assert_eq!(changes, [lockout, correction(10, 8)]);

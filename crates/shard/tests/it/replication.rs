@@ -309,6 +309,23 @@ fn each_side_of_a_partition_gets_its_part_of_a_strict_rate() {
 }
 
 #[test]
+fn a_lone_caller_that_returns_on_time_does_not_wait_for_a_strict_limit() {
+    for seconds in [60, 1_800, 3_000] {
+        let mut peers = Peers::new(2, limit(Algorithm::SlidingLog, 1, seconds), Consistency::Strict);
+        while peers.total() == 0 {
+            peers.check(0, 1);
+            peers.round(|_, _| true);
+        }
+        for admitted in 2..5 {
+            peers.heal();
+            peers.at = peers.admitted.last().expect("one").0.after(Nanos::from_secs(seconds + 1));
+            peers.check(0, 1);
+            assert_eq!(peers.total(), admitted, "1 per {seconds} s");
+        }
+    }
+}
+
+#[test]
 fn a_long_partition_merges_its_backlog_and_loses_nothing() {
     for algorithm in [
         Algorithm::FixedWindow(Window::Epoch),
