@@ -26,7 +26,7 @@ fn start_model(python: &Path) -> (Process, SocketAddr) {
 fn start_gateway(python: &Path, model: SocketAddr, limiter: SocketAddr) -> (Process, Http) {
     let ingress = localhost_port();
     let upstreams = [("127.0.0.1:8080", model), ("127.0.0.1:7600", limiter)];
-    let script = with_addresses(&example("llm-budget/gateway.py"), ":", &upstreams);
+    let script = with_addresses(&example("llm-budget/gateway/gateway.py"), ":", &upstreams);
     let script = with_addresses(&script, "\", ", &[("127.0.0.1:10000", ingress)]);
     let mut process = Process::spawn("gateway", Command::new(python).args(["-c", &script]));
     process.wait_for_port(ingress, WITHIN);
@@ -44,7 +44,7 @@ async fn complete(gateway: &Http, api_key: &str, request: Value) -> u16 {
 async fn reservations_keep_answers_of_300_tokens_within_a_budget_of_1000() {
     let Some(python) = require("python3") else { return };
     let (_model_process, model) = start_model(&python);
-    let rules = example("llm-budget/rules.yaml");
+    let rules = example("llm-budget/gateway/rules.yaml");
     let standalone = TestNode::start(&rules);
     let cluster = TestCluster::start(Plan::of_three(&rules)).await;
     let sidecar = TestEdge::start(cluster.clients(1));
@@ -108,7 +108,7 @@ async fn served(envoy: &Http, limiter: &Http, api_key: &str, stream: bool) -> u3
 async fn check_budget(envoy: &Path, model: SocketAddr, limiter: SocketAddr) {
     let ingress = localhost_port();
     let addresses = [("127.0.0.1:10000", ingress), ("127.0.0.1:8080", model), ("127.0.0.1:7600", limiter)];
-    let text = with_addresses(&example("llm-budget/envoy/envoy.yaml"), ", port_value: ", &addresses);
+    let text = with_addresses(&example("llm-budget/envoy.yaml"), ", port_value: ", &addresses);
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let config = folder.path().join("envoy.yaml");
     fs::write(&config, replaced(&text, "timeout: 0.25s", "timeout: 10s")).expect("the folder is writable");
@@ -137,7 +137,7 @@ async fn check_budget(envoy: &Path, model: SocketAddr, limiter: SocketAddr) {
 async fn a_post_paid_budget_of_1000_tokens_serves_four_answers_of_300() {
     let Some((envoy, python)) = require("envoy").zip(require("python3")) else { return };
     let (_process, model) = start_model(&python);
-    let rules = example("llm-budget/envoy/rules.yaml");
+    let rules = example("llm-budget/rules.yaml");
     let standalone = TestNode::start(&rules);
     let cluster = TestCluster::start(Plan::of_three(&rules)).await;
     let sidecar = TestEdge::start(cluster.clients(1));
