@@ -93,6 +93,28 @@ fn bursts_that_a_shared_limit_refuses_take_no_turns_of_their_shapers() {
 }
 
 #[test]
+fn a_burst_fills_a_shaper_that_has_a_little_less_room_than_the_limit_beside_it() {
+    sweep(40, async |mut rng| {
+        let bucket = format!("limit: {}/day", rng.pick(&[11, 12, 15, 25]));
+        let limits = rules(&[&bucket, "limit: 24/day, algorithm: shaper, queue: 9"]);
+        let (world, call) = (World::new(1, rng.below(u64::MAX), &limits), Call::check("a", 1).hurried());
+        world.cluster.commit_ms.store(rng.pick(&[1, 2, 3, 4]), Relaxed);
+        let places = rng.pick(&[&[0][..], &[3], &[0, 1], &[3, 4, 5]]);
+        let callers: Vec<_> = places.iter().cycle().take(40).map(|&place| (rng.below(3), place)).collect();
+
+        join_all(callers.into_iter().map(async |(at_ms, place)| {
+            pause(at_ms).await;
+            world.send(place, &call).await
+        }))
+        .await;
+
+        pause(2_000).await;
+        let used: Vec<_> = call.used(&world.processes[0]).await.iter().map(|rule| rule.0).collect();
+        expect(used == [10, 10], (used, bucket, places))
+    });
+}
+
+#[test]
 fn a_shaper_beside_the_callers_limit_lets_no_burst_through_to_a_shared_one() {
     sweep(24, async |mut rng| {
         let shaper = "per: [user], limit: 100/s, algorithm: shaper, shard_with: r0";

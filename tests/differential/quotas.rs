@@ -443,6 +443,49 @@ fn reports_count_under_the_plan_of_a_blocked_customer_whatever_the_default() {
 }
 
 #[test]
+fn reports_of_a_blocked_customer_count_under_the_callers_limit() {
+    for default in ["blocked", "unlimited", "5/s"] {
+        everywhere(&[&format!("limit: {default}, post_paid: true, caller_limit: true")], async |world| {
+            let call = |cost| Call {
+                limits: vec![CallerLimit::new("r0", "1000/day", None)],
+                ..Call::check("a", cost)
+            };
+            world.set_override_for("a", "blocked", Some(3_600));
+            world.send(0, &call(60).recording(Usage::Report)).await;
+            pause(5_000).await;
+            world.set_override("a", "1000/day");
+            assert_eq!(used(world).await, 60, "{default}");
+        });
+    }
+}
+
+#[test]
+fn a_refund_credits_nothing_if_its_own_rule_had_blocked_its_check() {
+    everywhere(&["limit: 1000/day, algorithm: fixed_window, post_paid: true"], async |world| {
+        assert!(world.send(0, &Call::check("a", 900)).await.is_allowed());
+        world.set_override("a", "blocked");
+        let check = Call { id: Some(1), ..Call::check("a", 450) };
+        assert!(!world.send(0, &check).await.is_allowed());
+        pause(1_000).await;
+        world.send(1, &check.recording(Usage::Refund)).await;
+        pause(1_000).await;
+        assert_eq!(used(world).await, 900);
+    });
+}
+
+#[test]
+fn a_settlement_keeps_the_refill_of_a_limit_that_was_raised() {
+    everywhere(&["limit: 1000/hour"], async |world| {
+        let open = reserve(world, 1_000).await.unwrap();
+        pause(1_000).await;
+        world.set_override("a", "1000/s");
+        pause(2_000).await;
+        settle(world, &open, 990).await;
+        assert_eq!(used(world).await, 0);
+    });
+}
+
+#[test]
 fn a_settlement_does_not_credit_what_a_lower_burst_has_clipped() {
     everywhere(&["limit: 1000/day"], async |world| {
         assert!(world.send(0, &Call::check("a", 150)).await.is_allowed());

@@ -394,6 +394,10 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         self.holder.reserves().preview(&self.reserve_demands(acquire, limits, terms), self.holder.now())
     }
 
+    fn is_disconnected(&self) -> bool {
+        self.upstream().away().is_some()
+    }
+
     /// Always healthy: without its owners, a holder still answers by each rule's failure mode.
     fn health(&self) -> Result<(), String> {
         Ok(())

@@ -105,6 +105,11 @@ pub trait Authority: Send + Sync + 'static {
         false
     }
 
+    /// Whether it is known to have no connection to any node.
+    fn is_disconnected(&self) -> bool {
+        false
+    }
+
     /// Whether this authority can serve traffic. It is part of the process's readiness.
     ///
     /// # Errors

@@ -84,13 +84,15 @@ impl SourcedDecisions {
     }
 
     /// Replaces each allowing decision with a peek's, because its charge will not happen. Denials, which come from shadow
-    /// rules here, are kept.
+    /// rules here, are kept, unless the peek's lockout lasts longer.
     pub(crate) fn replace_with_peeks(&mut self, peeks: &Self) {
         if self.sources.len() < peeks.sources.len() {
             self.sources.resize(peeks.sources.len(), Source::Owner);
         }
-        let admitted = self.acquired.decisions.iter_mut().zip(&peeks.acquired.decisions).enumerate();
-        for (index, (previewed, peek_decision)) in admitted.filter(|(_, (previewed, _))| previewed.allowed) {
+        let pairs = self.acquired.decisions.iter_mut().zip(&peeks.acquired.decisions).enumerate();
+        let replaced = pairs
+            .filter(|(_, (previewed, peek))| previewed.allowed || peek.retry_after > previewed.retry_after);
+        for (index, (previewed, peek_decision)) in replaced {
             *previewed = *peek_decision;
             if let Some(source) = self.sources.get_mut(index) {
                 *source = peeks.sources.get(index).copied().unwrap_or_default();
@@ -422,18 +424,15 @@ impl Plan {
         for (position, blocked) in mem::take(&mut self.blocked) {
             *self.answer_at_mut(position) = blocked;
         }
-        // Rules in quota mode are alternatives: they refuse only when all of them do.
-        let has_quota = self.answers().any(|(_, answer)| answer.rule.quota_mode() && !answer.violated());
         // A `best_effort` counter may have refilled since it refused, but the other limits were not charged.
-        let mut verdict = if self.refused { Verdict::OverLimit } else { Verdict::Allowed };
-        for (_, answer) in self.answers() {
-            let unavailable = answer.outcome == Outcome::Unavailable;
-            // Over the limit takes precedence over unavailable.
-            if answer.violated() && verdict != Verdict::OverLimit && !(has_quota && answer.rule.quota_mode())
-            {
-                verdict = if unavailable { Verdict::Unavailable } else { Verdict::OverLimit };
-            }
-        }
-        Answer { verdict, descriptors: self.descriptors, degraded, rules_version: self.rules_version }
+        let verdict = if self.refused { Verdict::OverLimit } else { Verdict::Allowed };
+        let answer =
+            Answer { verdict, descriptors: self.descriptors, degraded, rules_version: self.rules_version };
+        // Over the limit takes precedence over unavailable.
+        let verdict = answer.violated().fold(verdict, |verdict, violated| match violated.outcome {
+            Outcome::Unavailable if verdict != Verdict::OverLimit => Verdict::Unavailable,
+            Outcome::Unavailable | Outcome::Decided(_) | Outcome::Unidentified => Verdict::OverLimit,
+        });
+        Answer { verdict, ..answer }
     }
 }

@@ -211,10 +211,12 @@ impl RuleAnswer {
         self.decision().map_or(0, |decision| decision.remaining)
     }
 
-    /// A sort key that puts the most restrictive limit first: violated ones by longest wait, then by fewest tokens left.
+    /// A sort key that puts the most restrictive limit first: violated ones by longest wait, then by fewest tokens left, then
+    /// by the longest time until the next one.
     #[must_use]
     pub fn rank(&self) -> impl Ord + Copy + use<> {
-        (Reverse(self.retry_after()), self.remaining())
+        let next_unit_after = self.decision().map_or(Nanos::ZERO, |decision| decision.next_unit_after);
+        (Reverse(self.retry_after()), self.remaining(), Reverse(next_unit_after))
     }
 }
 
@@ -252,10 +254,18 @@ impl Answer {
 
     /// Every limit that blocks the request.
     pub fn violated(&self) -> impl Iterator<Item = &RuleAnswer> {
-        self.matched().filter(|answer| answer.violated())
+        let blocks = self.blocks();
+        self.matched().filter(move |answer| blocks(answer))
     }
 
-    /// When every violated limit would admit: the longest of their waits, or never if one of them never will.
+    /// Tells whether one of its limits blocks the request. Rules in quota mode are alternatives, and do so only together.
+    pub fn blocks(&self) -> impl Fn(&RuleAnswer) -> bool + use<> {
+        let has_quota = self.matched().any(|answer| answer.rule.quota_mode() && !answer.violated());
+        move |answer| answer.violated() && !(has_quota && answer.rule.quota_mode())
+    }
+
+    /// When every violated limit would admit: the longest of their waits, or never if one of them never will. Of the rules in
+    /// quota mode, the shortest wait counts.
     ///
     /// `None` exactly when the request is allowed.
     #[must_use]
@@ -263,7 +273,12 @@ impl Answer {
         if self.verdict == Verdict::Allowed {
             return None;
         }
-        let longest = self.matched().filter_map(RuleAnswer::retry_after).max();
+        let waits = |quota_mode| {
+            self.violated()
+                .filter(move |answer| answer.rule.quota_mode() == quota_mode)
+                .filter_map(RuleAnswer::retry_after)
+        };
+        let longest = waits(false).max().max(waits(true).min());
         // A denial always has a retry time, even if none of its limits gives one.
         Some(longest.unwrap_or(RetryAfter::In(RETRY_UNDECIDED)))
     }

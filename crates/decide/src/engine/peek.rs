@@ -3,7 +3,7 @@
 //! A peek predicts a check of cost 1, which at the domain's key limit may find no room for a new counter.
 
 use leasehold_limit::Decision;
-use leasehold_model::RequestId;
+use leasehold_model::{Nanos, RequestId};
 use leasehold_shard::Acquired;
 
 use super::{Engine, PlanStatus, decisions_of, is_at_key_limit};
@@ -33,33 +33,47 @@ impl<A: Authority, H: Host> Engine<A, H> {
         plan: &mut Plan,
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
+        if !plan.only_peeks() {
+            self.preview_refused(plan, deadline).await?;
+            return Ok(PlanStatus::Done);
+        }
         let result = self.preview(plan, plan.as_preview_with_trials(self.demands_max), deadline).await?;
         // Only a peek falls back to the reserve. A refused request must not spend it.
-        if matches!(result, CallResult::Unreachable) && plan.only_peeks() {
+        if matches!(result, CallResult::Unreachable) {
             return Ok(PlanStatus::Unreachable);
         }
         let Some(mut previewed) = decisions_of(result) else { return Ok(PlanStatus::Done) };
-        if plan.only_peeks() {
-            let Acquired { admitted, decisions, .. } = &mut previewed.acquired;
-            let (peeks, trials) = decisions.split_at(plan.demands().len().min(decisions.len()));
-            let at_key_bound = if *admitted && plan.has_checks() {
-                self.demands_at_key_bound(plan, peeks, trials, deadline).await?
-            } else {
-                Vec::new()
-            };
-            decisions.truncate(plan.demands().len());
-            plan.record_decisions(&previewed);
-            plan.mark_at_key_bound(&at_key_bound);
-            return Ok(PlanStatus::Done);
+        let Acquired { admitted, decisions, .. } = &mut previewed.acquired;
+        let (peeks, trials) = decisions.split_at(plan.demands().len().min(decisions.len()));
+        let at_key_bound = if *admitted && plan.has_checks() {
+            self.demands_at_key_bound(plan, peeks, trials, deadline).await?
+        } else {
+            Vec::new()
+        };
+        decisions.truncate(plan.demands().len());
+        plan.record_decisions(&previewed);
+        plan.mark_at_key_bound(&at_key_bound);
+        Ok(PlanStatus::Done)
+    }
+
+    /// Reports the counters of a refused request as they are: without its charge, and without a lockout that it would start.
+    async fn preview_refused(&self, plan: &mut Plan, deadline: Deadline) -> Result<(), CheckError> {
+        let (mut limits, checks) = (plan.preview_limits().into_owned(), plan.as_preview());
+        let has_lockouts = limits.iter().any(|spec| spec.limit.block_for().is_some());
+        for spec in &mut limits {
+            spec.limit = spec.limit.clone().with_block_for(Nanos::ZERO);
         }
-        if previewed.acquired.admitted {
-            // The preview's numbers include a charge that will not happen, so report the counters as they are.
+        let result =
+            deadline.call(|| self.authority.preview(&limits, plan.terms(), &checks, deadline.0)).await?;
+        let Some(mut previewed) = decisions_of(result) else { return Ok(()) };
+        if previewed.acquired.admitted || has_lockouts {
             let current = decisions_of(self.preview(plan, plan.as_peeks(), deadline).await?);
-            let Some(current) = current else { return Ok(PlanStatus::Done) };
+            let Some(current) = current else { return Ok(()) };
             previewed.replace_with_peeks(&current);
+            previewed.acquired.admitted &= current.acquired.admitted;
         }
         plan.record_decisions(&previewed);
-        Ok(PlanStatus::Done)
+        Ok(())
     }
 
     /// The indices of the demands that would hit the key limit if this peek were a check.

@@ -18,7 +18,10 @@ use super::{Engine, require_domain, require_rule};
 use crate::plan::{CallerLimits, KEEP_STORED_LIMIT};
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
 use crate::reservation::{Kind, ReservedCounter};
-use crate::{Authority, CheckError, CheckOptions, Host, Region, Reservation, RuleUsage, Settlement, bounds};
+use crate::{
+    Authority, CheckError, CheckOptions, Decider as _, Host, Readiness, Region, Reservation, RuleUsage,
+    Settlement, bounds,
+};
 
 /// The pauses between attempts on counters that a change of the regions has moved. A reservation that was made during the
 /// change reaches them only at its end, which in a small cluster is within seconds.
@@ -84,6 +87,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return Err(super::overloaded("no node has been reached yet; it is safe to retry"));
         }
         let Some(domain) = active.book.domains.get(reservation.domain()) else {
+            if has_owners && (self.readiness() != Readiness::Ready || self.authority.is_disconnected()) {
+                return Err(super::overloaded(
+                    "the rules here may be older than the reservation; it is safe to retry",
+                ));
+            }
             return Ok(vec![false; reservation.parts.len()]);
         };
         if has_owners && !reservation.is_signed_by(&domain.secret) {

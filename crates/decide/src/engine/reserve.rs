@@ -11,7 +11,7 @@ use std::time::Duration;
 use leasehold_limit::check::{Answer, Request, RuleAnswer, Verdict};
 use leasehold_limit::late::GRACE;
 use leasehold_limit::{Decision, DomainSecret};
-use leasehold_shard::Demand;
+use leasehold_model::Key;
 use scopeguard::ScopeGuard;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
@@ -84,6 +84,8 @@ struct Attempt {
     answer: Answer,
     /// An owner may have charged it without a reply.
     lacks_reply: bool,
+    /// The counters that were left out, because their owners are known to be down.
+    unsent: Vec<Key>,
 }
 
 impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
@@ -116,7 +118,7 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
         let cancel_on_drop = scopeguard::guard(self, Self::cancel_undecided);
         let mut check =
             pin!(self.engine.check_with_rules(Some(Arc::clone(&self.active)), self.request, options));
-        let (is_owner_down, mut has_waited) = (self.is_owner_down(), false);
+        let (mut unsent, mut has_waited) = (self.keys_with_open_breaker(), false);
         let answer = poll_fn(|context| {
             let polled = check.as_mut().poll(context);
             has_waited |= polled.is_pending();
@@ -125,17 +127,18 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
         .await;
         ScopeGuard::into_inner(cancel_on_drop);
         let answer = answer?;
-        // A call can also fail before the deadline: if its node stops, or is overloaded when it is resent. But each request
-        // during an outage must not queue a cancellation, and nothing is sent to an owner that is known to be down.
-        let has_failed_early = !is_owner_down && answer.matched().any(is_unanswered);
-        let lacks_reply = has_waited && (has_failed_early || self.deadline.left(Instant::now()).is_zero());
-        Ok(Attempt { answer, lacks_reply })
+        // A call can also fail before the deadline: if its node stops, or is overloaded when it is resent.
+        let has_timed_out = self.deadline.left(Instant::now()).is_zero();
+        let unanswered = answer.matched().filter(|one| is_unanswered(one)).count();
+        let lacks_reply = has_waited && (has_timed_out || unanswered > unsent.len());
+        unsent.retain(|_| !has_timed_out);
+        Ok(Attempt { answer, lacks_reply, unsent })
     }
 
-    fn is_owner_down(&self) -> bool {
-        let is_open =
-            |demand: &Demand| self.engine.is_breaker_open(demand.key, self.deadline, Instant::now());
-        self.engine.breaker.is_probing() && self.plan().is_ok_and(|plan| plan.demands().iter().any(is_open))
+    fn keys_with_open_breaker(&self) -> Vec<Key> {
+        let Some(Ok(plan)) = self.engine.breaker.is_probing().then(|| self.plan()) else { return Vec::new() };
+        let keys = plan.demands().iter().map(|demand| demand.key);
+        keys.filter(|&key| self.engine.is_breaker_open(key, self.deadline, Instant::now())).collect()
     }
 
     fn cancel_undecided(&self) {
@@ -143,14 +146,15 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
         self.cancel(&plan.into_answer(), &|_| true);
     }
 
-    fn cancel_if_late(&self, Attempt { answer, lacks_reply }: &Attempt) {
+    fn cancel_if_late(&self, Attempt { answer, lacks_reply, unsent }: &Attempt) {
         // Some owners have admitted it without waiting for the others.
         let is_charged = answer.degraded
             && answer
                 .matched()
                 .any(|one| !one.degraded() && one.decision().is_some_and(|decision| decision.granted > 0));
         if is_charged || *lacks_reply {
-            self.cancel(answer, &|part| is_charged || part.is_late);
+            // Each request during an outage must not queue a cancellation.
+            self.cancel(answer, &|part| is_charged || (part.is_late && !unsent.contains(&part.key)));
         }
     }
 

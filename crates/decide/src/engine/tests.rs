@@ -202,9 +202,12 @@ async fn a_shadow_rule_does_not_take_the_limit_in_the_request_from_the_enforced_
 
 #[tokio::test(start_paused = true)]
 async fn a_limit_in_the_request_does_not_lift_the_block_of_an_override() {
+    // With that many rules, equal ones share their limit in the index.
+    let many: Vec<_> = (0..9).map(|n| format!(", {{ name: o{n}, per: [user], limit: blocked }}")).collect();
     for (rule, others) in [
         ("limit: 10/day", ""),
         ("limit: blocked", ""),
+        ("limit: blocked", &many.concat()),
         ("limit: 10/day", ", { name: p, limit: 9/day, post_paid: true }"),
     ] {
         let engine = engine(&format!(

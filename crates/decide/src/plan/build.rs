@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use leasehold_limit::check::{Answer, Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
 use leasehold_limit::late::WhenLate;
-use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, RuleBook, drop_replaced};
+use leasehold_limit::rules::{Lease, Matched, Mismatch, OnUnavailable, Rule, RuleBook, drop_replaced};
 use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, RuleKeys, TokenRequest};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 use leasehold_shard::{Demand, LimitSpec, hold_number};
@@ -84,8 +84,9 @@ impl Planner<'_> {
             self.use_lowest_sent_limits(&mut matches);
         }
         // The caller may send its own rate and burst for rules with `caller_limit: true`.
+        let mut limits = CallerLimits::default();
         if !self.options.caller_limits.is_empty() {
-            let limits =
+            limits =
                 CallerLimits::new(self.book.domains.get(self.request.domain), self.options.caller_limits)?;
             matches.iter_mut().for_each(|matches| limits.apply(matches));
         }
@@ -121,7 +122,7 @@ impl Planner<'_> {
                 } else {
                     copy_choice
                 };
-                let answer = self.answer_or_add(&mut plan, matched, position, copy_choice)?;
+                let answer = self.answer_or_add(&mut plan, matched, &limits, position, copy_choice)?;
                 if answer.outcome == Outcome::Unavailable {
                     counters += 1 + usize::from(hold.is_some());
                 }
@@ -161,6 +162,7 @@ impl Planner<'_> {
         &self,
         plan: &mut Plan,
         matched: Matched,
+        caller_limits: &CallerLimits<'_>,
         position: AnswerPosition,
         copy_choice: CopyChoice,
     ) -> Result<RuleAnswer, CheckError> {
@@ -174,8 +176,14 @@ impl Planner<'_> {
             let outcome = self.add(plan, &matched, key, position, copy_choice, self.book.version)?;
             return Ok(answer(matched, outcome));
         };
-        let counted =
-            self.usage(&matched.rule, position.descriptor, position.cost).and_then(|_| matched.unblocked());
+        // A blocked counter still records usage, and refusals under an id, whose refunds must credit nothing.
+        let records_refusal = self.request.request_id.is_some()
+            && position.cost > 0
+            && position.hold.is_none()
+            && !matched.rule.shadow;
+        let is_recorded =
+            records_refusal || self.usage(&matched.rule, position.descriptor, position.cost).is_some();
+        let counted = is_recorded.then(|| caller_limits.unblocked(&matched)).flatten();
         let fixed = answer(matched, Outcome::Decided(fixed));
         let Some(counted) = counted else { return Ok(fixed) };
         plan.refused |= fixed.violated();
@@ -348,7 +356,7 @@ pub(super) fn overdraft_max(limit: &Limit) -> u64 {
 fn is_blocked_by_override(matched: &Matched) -> bool {
     matched.fixed(0).is_some_and(|decision| !decision.allowed)
         && matched.rule.ratelimit().is_none()
-        && !Arc::ptr_eq(&matched.limit, &matched.rule.limit)
+        && !matched.has_default_numbers()
 }
 
 /// Turns a limit sent with a descriptor into an unnamed rule that replaces the domain's rules. Each period has separate
@@ -390,8 +398,12 @@ fn overridden(
         key.push(Some(&domain.normal_value(attribute.name, attribute.value)));
     }
     let limit = Arc::new(limit.clone());
+    // An unlimited rule is no match, but still says that the cost comes later.
+    let mut enforced_post_paid = domain.rules.iter().filter(|rule| rule.post_paid() && !rule.shadow);
+    let is_post_paid = enforced_post_paid
+        .any(|rule| matches!(Rule::explain(rule, &descriptor.attributes), Err(Mismatch::Unlimited)));
     // Under `caller_limit`, its `lease: never` leaves write-behind on.
-    let options = domain.override_options().with_caller_limit(!replaces_exact);
+    let options = domain.override_options().with_caller_limit(!replaces_exact).with_post_paid(is_post_paid);
     let rule = Rule { options, ..domain.bare_rule(keys, Arc::clone(&limit)) };
     post_paid.insert(0, Matched { rule: Arc::new(rule), limit, escrow: None, key: Some(key.finish()) });
     post_paid

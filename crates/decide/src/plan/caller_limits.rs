@@ -19,6 +19,7 @@ impl CallerLimit<'_> {
 }
 
 /// Validated limits by rule name.
+#[derive(Default)]
 pub(crate) struct CallerLimits<'a>(Vec<(&'a str, Limit)>);
 
 impl<'a> CallerLimits<'a> {
@@ -60,6 +61,13 @@ impl<'a> CallerLimits<'a> {
             }
             !is_unlimited(&matched.limit)
         });
+    }
+
+    /// As [`Matched::unblocked`], with the caller's limit applied.
+    pub(crate) fn unblocked(&self, matched: &Matched) -> Option<Matched> {
+        let mut beneath = vec![matched.beneath_block()?];
+        self.apply(&mut beneath);
+        beneath.pop().filter(|own| own.fixed(0).is_none()).or_else(|| matched.unblocked())
     }
 }
 

@@ -142,7 +142,7 @@ impl<'a> DecisionBody<'a> {
                 }
             }
         }
-        map.member("violated-policies", &RuleNames { answer, of: causes_of_denial(answer) });
+        map.member("violated-policies", &RuleNames { answer, of: &causes_of_denial(answer) });
     }
 
     pub(super) fn to_json(&self) -> Vec<u8> {
@@ -177,16 +177,17 @@ impl<'a> DecisionBody<'a> {
             map.member("unknown_domain", &true);
         }
         write_matched_rules(map, answer);
-        map.member("shadow_denied", &RuleNames { answer, of: |m| m.rule.shadow && m.refused() });
+        map.member("shadow_denied", &RuleNames { answer, of: &|m| m.rule.shadow && m.refused() });
         map.member("degraded", &answer.degraded);
         map.member("rules_version", &answer.rules_version.0);
     }
 }
 
 /// Selects the limits that a denial names. Undecided ones that fail closed are left out if another limit has refused.
-pub(crate) fn causes_of_denial(answer: &Answer) -> fn(&RuleAnswer) -> bool {
-    let has_refused = |matched: &RuleAnswer| matched.violated() && matched.outcome != Outcome::Unavailable;
-    if answer.matched().any(has_refused) { has_refused } else { RuleAnswer::violated }
+pub(crate) fn causes_of_denial(answer: &Answer) -> impl Fn(&RuleAnswer) -> bool + use<> {
+    let is_decided = |matched: &RuleAnswer| matched.outcome != Outcome::Unavailable;
+    let (blocks, has_refusal) = (answer.blocks(), answer.violated().any(is_decided));
+    move |matched| blocks(matched) && (is_decided(matched) || !has_refusal)
 }
 
 /// How long an allowed request must wait for its turn: the longest of all shapers.
@@ -198,7 +199,7 @@ fn wait(answer: &Answer) -> Option<Nanos> {
 /// Names of the rules that a condition holds for, each once.
 struct RuleNames<'a> {
     answer: &'a Answer,
-    of: fn(&RuleAnswer) -> bool,
+    of: &'a dyn Fn(&RuleAnswer) -> bool,
 }
 
 impl<'a> RuleNames<'a> {
@@ -320,7 +321,7 @@ impl fmt::Display for Detail<'_> {
             Verdict::Unavailable => write!(f, "{}; failing closed: ", self.answer.unavailable_reason())?,
             Verdict::Allowed | Verdict::OverLimit => f.write_str("over the limit of ")?,
         }
-        let names = RuleNames { answer: self.answer, of: causes_of_denial(self.answer) };
+        let names = RuleNames { answer: self.answer, of: &causes_of_denial(self.answer) };
         for (index, name) in names.iter().enumerate() {
             write!(f, "{}{name}", if index == 0 { "" } else { ", " })?;
         }

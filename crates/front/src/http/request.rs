@@ -216,7 +216,7 @@ impl<'a> ParsedDescriptor<'a> {
             (Mode::Check, cost) => cost.unwrap_or(1),
             (Mode::Peek, None | Some(0)) => 0,
             (Mode::Peek, Some(_)) => {
-                let message = "a peek takes nothing; leave it out and compare with remaining";
+                let message = "this call charges nothing; leave it out and compare with remaining";
                 return Err(bounds::invalid(at_cost.to_string(), message));
             }
         };

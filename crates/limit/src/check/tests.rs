@@ -94,6 +94,13 @@ fn of_equals_the_first_binds() {
 }
 
 #[test]
+fn of_limits_that_are_used_up_the_last_to_recover_binds() {
+    let used_up =
+        |wait| Outcome::Decided(Decision { next_unit_after: Nanos(wait), ..Decision::NOT_EVALUATED });
+    check(&[("first", used_up(5)), ("second", used_up(9))], None, Some("second"));
+}
+
+#[test]
 fn shadow_rules_neither_bind_nor_delay() {
     let outcomes = [("shadow", refused(0, LATER)), ("first", allowed(2))];
     check(&outcomes, None, Some("first"));

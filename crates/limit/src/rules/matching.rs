@@ -171,13 +171,19 @@ impl Matched {
     /// no counter.
     #[must_use]
     pub fn unblocked(&self) -> Option<Self> {
+        self.beneath_block().filter(|own| own.fixed(0).is_none())
+    }
+
+    /// As [`Self::unblocked`], even if that limit is `blocked` or `unlimited`.
+    #[must_use]
+    pub fn beneath_block(&self) -> Option<Self> {
         let Self { rule, limit, key, .. } = self;
         self.fixed(0).filter(|decision| !decision.allowed)?;
         let limit = rule
             .restriction(limit)
             .map_or_else(|| Arc::clone(&rule.limit), |block| Arc::new(block.next.clone()));
         let escrow = Escrow::of(&limit, rule.local_share_ppm, rule.edges);
-        Some(Self { rule: Arc::clone(rule), limit, escrow, key: *key }).filter(|own| own.fixed(0).is_none())
+        Some(Self { rule: Arc::clone(rule), limit, escrow, key: *key })
     }
 
     /// Whether the rate, burst and queue come from the rule. They do under an override that sets only `billing_day` or

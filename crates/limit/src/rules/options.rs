@@ -76,6 +76,13 @@ impl RuleOptions {
         self.quota.caller_limit = caller_limit;
         self
     }
+
+    /// Sets [`Rule::post_paid`].
+    #[must_use]
+    pub const fn with_post_paid(mut self, post_paid: bool) -> Self {
+        self.post_paid = post_paid;
+        self
+    }
 }
 
 impl Rule {

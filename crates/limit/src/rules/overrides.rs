@@ -134,8 +134,10 @@ fn add_stored(
     });
     for (position, stored, limit, values) in valid.collect::<Vec<_>>() {
         let Some(target) = targets.get_mut(&*stored.rule) else { continue };
-        let next = target.override_so_far(&values, collected, normalizers).unwrap_or(&target.parsed.limit);
-        let restriction = Restriction::new(&limit, next, stored.expires_at_ms);
+        let beneath = target.override_so_far(&values, collected, normalizers);
+        let next = beneath.map_or(&target.parsed.limit, Arc::as_ref);
+        let restriction = Restriction::new(&limit, next, stored.expires_at_ms)
+            .or_else(|| collected.exact.restriction(beneath?)?.under_block(&limit, stored.expires_at_ms));
         let setting = restriction.map_or(Setting::RateOrCapacity(limit), Setting::Restriction);
         target.add(&values, setting, Origin::Api { position }, collected, normalizers);
     }
@@ -153,7 +155,7 @@ impl RuleWithOverrides {
         values: &[Box<[u8]>],
         collected: &'a Collected,
         normalizers: &Normalizers,
-    ) -> Option<&'a Limit> {
+    ) -> Option<&'a Arc<Limit>> {
         let counted = normalizers.counted_as(&self.parsed.when.predicates, &self.parsed.per, values);
         let counted: Vec<_> = counted.iter().map(|value| Some(&**value)).collect();
         let exact = collected.exact.by_key.get(&self.keys.key(counted.iter().copied())).map(Arc::as_ref);

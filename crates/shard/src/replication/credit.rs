@@ -283,7 +283,9 @@ impl Shard {
     pub(super) fn credit(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) -> u64 {
         self.change_counter(key, spec, at, |limit, state, out| {
             let credited = limit.charged(state, at, out.units()).min(units);
-            limit.perform(Operation::Refund, state, at, TokenRequest::exactly(credited), out);
+            // A bucket keeps its timestamp. Its limit may have been raised since, and the next check then refills at that rate.
+            let credited_at = if let State::Bucket(bucket) = state { bucket.at } else { at };
+            limit.perform(Operation::Refund, state, credited_at, TokenRequest::exactly(credited), out);
             // A sliding log's usage can exceed the largest cost of one refund.
             if credited == u64::MAX {
                 *state = limit.fresh_with_leases(at, out);

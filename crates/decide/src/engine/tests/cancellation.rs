@@ -113,3 +113,16 @@ async fn a_settlement_that_has_overtaken_its_reservation_is_repeated_through_an_
     tokio::time::sleep(3 * TIMEOUT).await;
     assert_eq!(remaining_per_rule(&peek(&engine, &[]).await), [Some(9)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_current_rules_show_that_a_reservations_domain_is_gone() {
+    let engine = engine(TEN_A_DAY_PER_USER);
+    let reserved = engine.reserve(&request_with_cost(&[("user", "u")], 4), CheckOptions::default()).await;
+    let reservation = reserved.unwrap().reservation.unwrap();
+    let settle = || engine.settle(&reservation, crate::Settlement::new(Some(1), &[]), None);
+    engine.host().set_rules("domain: other\nlimits: [{ name: a, limit: 10/day }]");
+    *engine.host().is_stale.lock() = true;
+    assert!(matches!(settle().await, Err(CheckError::Overloaded { .. })));
+    *engine.host().is_stale.lock() = false;
+    assert_eq!(settle().await, Ok(false));
+}

@@ -2,6 +2,8 @@
 //!
 //! A proxy cannot wait for a shaper, so under `for_proxy(timeout)` the engine *holds* the answer until the request's turn.
 
+use leasehold_limit::RetryAfter;
+
 use super::*;
 use crate::Hits;
 
@@ -66,6 +68,28 @@ async fn usage_that_envoy_reports_is_recorded_as_debt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_limit_that_envoy_sends_is_post_paid_also_if_the_rule_is_unlimited() {
+    for (limit, overrides) in
+        [("unlimited", ""), ("5/day, per: [user]", "{ limit: r, values: [u], set: unlimited }")]
+    {
+        let rule = format!("{{ name: r, limit: {limit}, post_paid: true }}");
+        let engine = engine(&format!("{{ domain: d, limits: [{rule}], overrides: [{overrides}] }}"));
+        let is_allowed = async |cost| {
+            let mut request = request_with_cost(USER, cost);
+            request.descriptors[0].limit_override =
+                Limit::new(Algorithm::FixedWindow(Window::Epoch), 1_000, Nanos::from_secs(86_400)).ok();
+            let options = CheckOptions::default().with_hits(&[Hits::OfDescriptor]);
+            engine.check_with(&request, options).await.unwrap().is_allowed()
+        };
+        for _ in 0..4 {
+            assert!(is_allowed(0).await);
+            is_allowed(300).await;
+        }
+        assert!(!is_allowed(0).await, "{limit}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_id_serves_a_check_a_report_and_a_refund_once_each() {
     let engine = engine(POST_PAID_RULES);
     let plain = CheckOptions::default();
@@ -120,6 +144,44 @@ async fn a_ratelimit_file_counts_every_descriptor_and_refuses_when_all_quotas_do
         assert_eq!(envoy(&engine, &sent).await.verdict, verdict);
     }
     assert_eq!(remaining_per_rule(&peek(&engine, &[("c", "u")]).await), [Some(4)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_waits_only_for_the_first_of_several_quotas() {
+    let rules = "domain: d\ndescriptors:
+  - { key: day, quota_mode: true, rate_limit: { unit: day, requests_per_unit: 1 } }
+  - { key: second, quota_mode: true, rate_limit: { unit: second, requests_per_unit: 1 } }
+  - { key: ample, quota_mode: true, rate_limit: { unit: day, requests_per_unit: 9 } }
+  - { key: plain, rate_limit: { unit: second, requests_per_unit: 1 } }";
+    for (names, violated) in [(&["day", "second"][..], 2), (&["day", "ample", "plain"], 1)] {
+        let engine = engine(rules);
+        let sent: Vec<_> = names.iter().map(|&name| (name, 1, Hits::OfRequest)).collect();
+        envoy(&engine, &sent).await;
+        let refused = envoy(&engine, &sent).await;
+        assert!(refused.retry_after().unwrap() <= RetryAfter::In(Nanos::from_secs(1)), "{names:?}");
+        assert_eq!(refused.violated().count(), violated);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blocked_request_reports_only_a_lockout_that_has_begun() {
+    let rules = "domain: d\nlimits:
+  - { name: login, per: [user], limit: 1/min, algorithm: sliding_log, block_for: 15m }
+  - { name: client, per: [ip], limit: blocked }";
+    let engine = engine(rules);
+    let wait_under_login = async |attributes| {
+        let answer = engine.check(&request_with_cost(attributes, 1), None).await.unwrap();
+        answer.matched().next().unwrap().retry_after()
+    };
+    let (blocked, minutes) =
+        (&[("user", "u"), ("ip", "i")][..], |n: u64| Some(RetryAfter::In(Nanos::from_secs(60 * n))));
+    assert_eq!(wait_under_login(USER).await, None);
+    assert_eq!(wait_under_login(blocked).await, minutes(1));
+    assert_eq!(wait_under_login(USER).await, minutes(15));
+    assert_eq!(wait_under_login(blocked).await, minutes(15));
+    // The lockout goes on although the limit has room.
+    engine.host().set_rules(&rules.replace("1/min", "9/min"));
+    assert_eq!(wait_under_login(blocked).await, minutes(15));
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,9 +16,19 @@ struct Cluster {
     counters: SingleShard,
     down: Mutex<Vec<u64>>,
     previews: Mutex<u32>,
+    loses_next_reply: Mutex<bool>,
 }
 
 impl Cluster {
+    fn new() -> Self {
+        Self {
+            counters: SingleShard::new(Bounds::default()),
+            down: Mutex::default(),
+            previews: Mutex::default(),
+            loses_next_reply: Mutex::default(),
+        }
+    }
+
     async fn reach(
         &self,
         limits: &[LimitSpec],
@@ -51,7 +61,8 @@ impl Authority for Cluster {
         if let Command::Acquire(acquire) = &proposal.batch.commands[0] {
             self.reach(&proposal.batch.limits, acquire, deadline).await?;
         }
-        self.counters.propose(proposal, deadline).await
+        let reply = self.counters.propose(proposal, deadline).await;
+        if std::mem::take(&mut self.loses_next_reply.lock()) { Err(ProposeError::Unreachable) } else { reply }
     }
 
     async fn preview(
@@ -84,14 +95,7 @@ fn cluster(on_unavailable: &str) -> ClusterEngine {
   - {{ name: user, per: [user], limit: 3/day }}
   - {{ name: ip, per: [ip], limit: 5/day, algorithm: sliding_log }}"
     );
-    engine_with_authority(
-        Cluster {
-            counters: SingleShard::new(Bounds::default()),
-            down: Mutex::default(),
-            previews: Mutex::default(),
-        },
-        &rules,
-    )
+    engine_with_authority(Cluster::new(), &rules)
 }
 
 /// The rates of the two rules, by which tests name their shards.
@@ -162,6 +166,23 @@ async fn a_caller_with_a_long_timeout_rides_out_an_election() {
         set_down_by_rate(&engine, &[]);
     };
     assert_eq!(tokio::join!(check(&engine, USER), election).0.verdict, Verdict::Allowed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reservation_whose_reply_is_lost_beside_a_known_outage_is_cancelled() {
+    let engine = cluster("allow");
+    engine.host().set_rules(
+        "domain: d\nlimits:
+  - { name: user, per: [user], limit: 3/day }
+  - { name: ip, per: [ip], limit: 5/day, on_unavailable: deny }",
+    );
+    open_breaker(&engine).await;
+    *engine.authority().loses_next_reply.lock() = true;
+    let options = CheckOptions::within(Some(ENVOY_TIMEOUT));
+    let reserved = engine.reserve(&request_with_cost(BOTH, 2), options).await.unwrap();
+    assert_eq!((reserved.answer.verdict, reserved.reservation), (Verdict::Unavailable, None));
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(remaining_per_rule(&peek(&engine, IP).await), [Some(5)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -303,14 +324,7 @@ async fn usage_for_a_dead_shard_leaves_the_other_limits_of_its_call_exact() {
   - {{ name: user, per: [user], limit: 3/day, post_paid: true }}
   - {{ name: ip, per: [ip], limit: 5/day, on_unavailable: {on_unavailable} }}"
         );
-        let engine = engine_with_authority(
-            Cluster {
-                counters: SingleShard::new(Bounds::default()),
-                down: Mutex::default(),
-                previews: Mutex::default(),
-            },
-            &rules,
-        );
+        let engine = engine_with_authority(Cluster::new(), &rules);
         open_breaker(&engine).await;
         let options = CheckOptions::within(Some(ENVOY_TIMEOUT)).with_hits(&[crate::Hits::OfDescriptor]);
         for nth in 0..8 {

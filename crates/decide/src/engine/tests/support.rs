@@ -61,6 +61,8 @@ pub(super) struct TestHost {
     active: Mutex<Option<Arc<Active<()>>>>,
     /// Takes effect at the next `set_rules`.
     pub(super) region: Mutex<Option<Region>>,
+    /// The rules are only those of a cache, so the host is not ready.
+    pub(super) is_stale: Mutex<bool>,
     pub(super) decided: Mutex<Vec<Verdict>>,
     pub(super) unmatched: Mutex<Vec<bool>>,
 }
@@ -70,6 +72,7 @@ impl TestHost {
         Self {
             active: Mutex::default(),
             region: Mutex::default(),
+            is_stale: Mutex::default(),
             decided: Mutex::default(),
             unmatched: Mutex::default(),
         }
@@ -107,8 +110,8 @@ impl Host for TestHost {
 
     fn readiness(&self) -> Readiness {
         match &*self.active.lock() {
-            Some(_) => Readiness::Ready,
-            None => Readiness::NotReady(NOT_READY_REASON.to_owned()),
+            Some(_) if !*self.is_stale.lock() => Readiness::Ready,
+            Some(_) | None => Readiness::NotReady(NOT_READY_REASON.to_owned()),
         }
     }
 

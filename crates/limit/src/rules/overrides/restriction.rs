@@ -31,6 +31,12 @@ impl Restriction {
         })
     }
 
+    /// The restriction of a second block above this one, which lasts until both have ended.
+    pub(super) fn under_block(&self, limit: &Limit, end_ms: Option<u64>) -> Option<Self> {
+        let end_ms = self.end_ms.zip(end_ms).map(|(own, other)| own.max(other));
+        Self::new(limit, &self.next, end_ms).filter(|_| is_blocked(limit) && is_blocked(&self.limit))
+    }
+
     /// The Unix time in milliseconds at which it expires, if it does.
     #[must_use]
     pub const fn end_ms(&self) -> Option<u64> {

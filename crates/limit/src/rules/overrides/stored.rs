@@ -327,6 +327,25 @@ mod tests {
     }
 
     #[test]
+    fn a_block_inside_a_blocked_network_ends_with_the_later_of_the_two() {
+        for (of_network, own, end) in
+            [(Some(9), Some(5), Some(9)), (Some(5), Some(9), Some(9)), (None, Some(5), None)]
+        {
+            let block = |value, expires_at_ms| StoredOverride {
+                limit: "blocked".into(),
+                expires_at_ms,
+                ..nine_per_second(value)
+            };
+            let stored = StoredOverrides(vec![block("10.0.0.0/8", of_network), block("10.1.2.3", own)]);
+            let domain = domain(&stored.append_to(RULES).unwrap());
+            let matched =
+                Rule::matched(&domain.rules[0], &[Attribute { name: "user", value: b"10.1.2.3" }]).unwrap();
+            let restriction = matched.rule.restriction(&matched.limit).unwrap();
+            assert_eq!((restriction.end_ms(), restriction.next.n()), (end, 2));
+        }
+    }
+
+    #[test]
     fn an_override_that_no_longer_fits_has_no_effect() {
         let text = StoredOverrides(vec![nine_per_second("a")])
             .append_to("{ domain: api, limits: [{ name: r, per: [ip], limit: 1/s }] }");

@@ -90,6 +90,10 @@ impl ExactOverrides {
         self.restrictions.insert(Arc::as_ptr(&restriction.limit).addr(), restriction.clone());
         Arc::clone(&restriction.limit)
     }
+
+    pub(super) fn restriction(&self, limit: &Arc<Limit>) -> Option<&Restriction> {
+        self.restrictions.get(&Arc::as_ptr(limit).addr())
+    }
 }
 
 impl ByNetwork {
@@ -148,7 +152,7 @@ impl OverrideTable {
     }
 
     pub(in crate::rules) fn restriction(&self, limit: &Arc<Limit>) -> Option<&Restriction> {
-        self.exact.restrictions.get(&Arc::as_ptr(limit).addr())
+        self.exact.restriction(limit)
     }
 
     pub(in crate::rules) fn has_exact(&self, key: Key) -> bool {
