@@ -2,7 +2,6 @@
 //!
 //! Every decision increments a counter, so those counters are striped by thread to avoid contention.
 
-use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use leasehold_lease::Totals;
@@ -12,8 +11,10 @@ use leasehold_model::Nanos;
 /// With more threads than this, some share a stripe.
 const STRIPES: usize = 16;
 
+static THREADS: AtomicUsize = AtomicUsize::new(0);
+
 thread_local! {
-    static STRIPE: Cell<Option<usize>> = const { Cell::new(None) };
+    static STRIPE: usize = THREADS.fetch_add(1, Ordering::Relaxed) % STRIPES;
 }
 
 /// Statistics since startup. All are monotonic except [`Counts::keys`].
@@ -81,7 +82,7 @@ impl Meters {
             Source::DenyCache => 2,
             Source::Fallback => 3,
         };
-        self.stripes[stripe()].sources[source].fetch_add(1, Ordering::Relaxed);
+        self.stripes[STRIPE.with(|&stripe| stripe)].sources[source].fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn undecided(&self, demands: usize) {
@@ -119,16 +120,4 @@ impl Meters {
             wallet,
         }
     }
-}
-
-#[inline]
-fn stripe() -> usize {
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
-    STRIPE.with(|stripe| {
-        stripe.get().unwrap_or_else(|| {
-            let next = NEXT.fetch_add(1, Ordering::Relaxed) % STRIPES;
-            stripe.set(Some(next));
-            next
-        })
-    })
 }

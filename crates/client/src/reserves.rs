@@ -72,8 +72,11 @@ impl Reserves {
     }
 
     /// Since when owners have kept back the reserve of this version, at the latest.
-    fn reserved_since(&self, version: RulesVersion) -> BootTime {
-        self.arrivals.lock().get(&version).copied().unwrap_or(BootTime(0))
+    fn reserved_since(&self, version: RulesVersion, now: BootTime) -> BootTime {
+        let arrivals = self.arrivals.lock();
+        // A check can use new rules a moment before they are recorded.
+        let is_newer = arrivals.last_key_value().is_some_and(|(&last, _)| version > last);
+        arrivals.get(&version).copied().unwrap_or(if is_newer { now } else { BootTime(0) })
     }
 
     /// Records a fallback slot, granted for a request sent at `sent_at`.
@@ -143,7 +146,7 @@ impl Reserves {
         let mut shards = self.shards.lock();
         let mut previews: Vec<Preview> = Vec::with_capacity(demands.len());
         for demand in demands {
-            let reserve = Kind::Reserve(self.reserved_since(demand.reserve_version));
+            let reserve = Kind::Reserve(self.reserved_since(demand.reserve_version, now));
             let preview = shards
                 .get_mut(&demand.shard)
                 .map_or(Preview::NOTHING, |shares| shares.preview(reserve, demand, &previews, now));

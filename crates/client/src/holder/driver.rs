@@ -117,7 +117,7 @@ impl<U: Upstream> Shared<U> {
         }
         for ask in &mut asks {
             self.add_slot_request(ask);
-            self.ensure_other_slots(ask.ask.key, &ask.spec, ask.terms);
+            self.ensure_all_slots(ask.ask.key, &ask.spec, ask.terms);
         }
         if let Some(settled) = settled {
             let lifetime = asks.iter().map(|ask| edge_lifetime(ask.ask.lifetime)).max().unwrap_or_default();

@@ -127,11 +127,12 @@ impl<U: Upstream> Shared<U> {
     /// Requests the missing slots for a key and its rule's other keys.
     pub(super) fn ensure_fallback_slot(&self, key: Key, policy: &LeasePolicy) {
         self.ensure_slot_on_shard_of(key, policy);
-        self.ensure_other_slots(key, &policy.spec, policy.terms);
+        self.ensure_all_slots(key, &policy.spec, policy.terms);
     }
 
-    /// Requests the missing slots on all shards but the key's, at most once in [`RETRY_DELAY`].
-    pub(super) fn ensure_other_slots(&self, key: Key, spec: &LimitSpec, terms: LeaseSettings) {
+    /// Requests the missing slots on all shards, at most once in [`RETRY_DELAY`]. That includes the key's own, because a broker's
+    /// leases renew none.
+    pub(super) fn ensure_all_slots(&self, key: Key, spec: &LimitSpec, terms: LeaseSettings) {
         // Otherwise the slots of another region are for its own processes.
         let has_single_owner = terms.scope == Scope::Global && !spec.limit.is_multi_writer();
         if !terms.has_reserve_or_overshoot()
@@ -150,7 +151,7 @@ impl<U: Upstream> Shared<U> {
         let own = self.upstream.shard(key);
         for (shard, other) in one_per_shard.take_while(|&(shard, other)| self.upstream.shard(other) == shard)
         {
-            if shard != own && (has_single_owner || self.upstream.is_near(other)) {
+            if shard == own || has_single_owner || self.upstream.is_near(other) {
                 self.ensure_slot_on_shard_of(other, &policy);
             }
         }

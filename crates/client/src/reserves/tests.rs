@@ -72,6 +72,14 @@ fn slots_are_dropped_when_the_history_of_rules_starts_over() {
 }
 
 #[test]
+fn the_reserve_of_rules_that_are_not_yet_recorded_starts_empty() {
+    let (rule, reserves) = (matched("limit: 3200/s, on_unavailable: local", "a"), with_slot());
+    reserves.record_rules(&RuleBook::default(), at_secs(0));
+    let newer = ReserveDemand { reserve_version: RulesVersion(1), ..demand(&rule, 1) };
+    assert_eq!(allowed_and_granted(&reserves.fallback(&[newer], at_secs(9))), [Some((false, 0))]);
+}
+
+#[test]
 fn one_key_wanted_twice_pays_for_both_or_neither() {
     // This holder's share has a burst of ten.
     let rule = matched("limit: 3200/s, on_unavailable: local", "a");

@@ -61,6 +61,8 @@ pub(crate) struct Faults {
     pub(crate) refuses: Option<Refusal>,
     /// The owner is in the sidecar's region, so only hot keys are leased.
     pub(crate) near: bool,
+    /// As a broker does, it grants no fallback slot together with tokens.
+    pub(crate) is_broker: bool,
 }
 
 /// Counters, behind a lock.
@@ -150,8 +152,11 @@ impl Owner {
         if !self.cross().await {
             return None;
         }
-        let Faults { overloaded, refuses, .. } = self.faults();
-        let UpstreamRequest { id, spec, ask, .. } = ask;
+        let Faults { overloaded, refuses, is_broker, .. } = self.faults();
+        let UpstreamRequest { id, spec, mut ask, .. } = ask;
+        if is_broker && (ask.want > 0 || !ask.usage.is_empty()) {
+            ask.slot = leasehold_lease::FallbackSlotRequest::NONE;
+        }
         let command = Command::Lease(LeaseCommand { id: Some(id), limit: 0, ask });
         let batch = Batch {
             limits: vec![LimitSpec::clone(&spec)],

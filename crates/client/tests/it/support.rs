@@ -32,6 +32,11 @@ impl World {
         self.rules.send_replace(Some(rules(version, limits)));
     }
 
+    pub(crate) fn remove_rules(&self, version: u64) {
+        let none = KnownRules::of(RulesVersion(version), SECRET, [String::new(); 0]).expect("valid rules");
+        self.rules.send_replace(Some(Arc::new(none)));
+    }
+
     pub(crate) fn client(&self, edge: u128) -> TestClient {
         self.client_with(edge, AuthoritySettings::default())
     }

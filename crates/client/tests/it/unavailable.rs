@@ -175,6 +175,33 @@ async fn a_share_passes_from_each_edge_to_the_one_that_replaces_it_and_is_never_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_hot_key_behind_a_broker_keeps_its_fallback_slot() {
+    let rule = "  - { name: some, per: [user], limit: 3200/s, on_unavailable: local }";
+    let world = World::new(rule, Faults { is_broker: true, ..Faults::default() });
+    let (client, started) = (world.client(1), Instant::now());
+    while started.elapsed() < Duration::from_nanos(leasehold_lease::SLOT_LIFETIME.0) + Duration::from_secs(9)
+    {
+        allowed(&client, "hot").await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    world.owner.set(|faults| faults.away = true);
+    let answer = check(&client, "cold").await;
+    assert_eq!((answer.verdict, sources(&answer)), (Verdict::Allowed, vec![Source::Fallback]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disconnected_client_does_not_call_the_reservation_of_an_unknown_domain_closed() {
+    let world = World::new("  - { name: some, per: [user], limit: 100/day }", Faults::default());
+    let reserved = world.client(1).reserve("api", &[("user", "a")], 9).await.expect("an answer");
+    let reservation = reserved.reservation.expect("admitted");
+    world.remove_rules(2);
+    let other = world.client(2);
+    assert_eq!(other.settle(&reservation, 1).await, Ok(false));
+    world.owner.set(|faults| faults.away = true);
+    assert!(other.settle(&reservation, 1).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
 async fn rules_without_a_reserve_take_no_fallback_slot() {
     let rules = "  - { name: some, per: [user], limit: 100/s, on_unavailable: local, edges: 1 }
   - { name: plain, per: [ip], limit: 100/s }";
