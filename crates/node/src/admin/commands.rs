@@ -159,8 +159,10 @@ pub(crate) async fn raise_feature_level(
     match cluster.raise_level(level, actor.into()).await {
         Ok(Reply::Done) => Ok(level),
         Ok(reply) => Err(reply_error(reply)),
-        // Raising the level can *rehome* counters: copy their usage to new per-region keys.
-        Err(RehomeError::Unanswered(error)) => Err(no_reply_error(error)),
+        // Raising the level can take two steps, and *rehome* counters: copy their usage to new per-region keys.
+        Err(RehomeError::Unanswered(error)) => Err(AdminError::Unavailable(format!(
+            "{error}; the level may have been raised in part, and it is safe to try again"
+        ))),
         Err(error) => Err(AdminError::Unavailable(format!(
             "global limits are not divided among regions yet, because {error}. Try again when that is fixed"
         ))),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_client::{AuthoritySettings, LeaseAuthority};
+use leasehold_client::{AuthoritySettings, LeaseAuthority, SystemClock};
 use leasehold_cluster::{Cluster, Count, LeaseReport, MemberQuery, MemberReply, RequestError};
 use leasehold_decide::{
     Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError, decision_budget,
@@ -18,7 +18,7 @@ use leasehold_shard::{Acquire, Batch, Demand, LeaseStats, LimitSpec, Reply};
 use leasehold_wire::peer::LeaseFlow;
 use tokio::time::Instant;
 
-use super::upstream::{NodeClock, NodeUpstream};
+use super::upstream::NodeUpstream;
 use super::{KeyCounts, NodeAuthority};
 
 /// The longest wait for a caller without a deadline. It exceeds an election, so such a caller does not notice a failover.
@@ -48,7 +48,7 @@ impl ClusterAuthority {
     pub(crate) fn with_leases(self, edge: EdgeId) -> Self {
         let upstream = Arc::new(NodeUpstream::new(self.cluster.clone(), edge));
         let settings = AuthoritySettings { patience: self.timeout, ..AuthoritySettings::default() };
-        let leases = LeaseAuthority::start(upstream, Arc::new(NodeClock), settings);
+        let leases = LeaseAuthority::start(upstream, Arc::new(SystemClock), settings);
         Self { leases: Some(Arc::new(leases)), ..self }
     }
 

@@ -7,11 +7,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use leasehold_client::{AnswerSender, Clock, Grant, LeaseError, Upstream, UpstreamAnswer, UpstreamRequest};
+use leasehold_client::{AnswerSender, Grant, LeaseError, Upstream, UpstreamAnswer, UpstreamRequest};
 use leasehold_cluster::Cluster;
 use leasehold_decide::{LeaseSettings, Proposal, ProposeError};
 use leasehold_lease::EdgeId;
-use leasehold_model::{BootTime, Key, Nanos, RequestId, ShardId};
+use leasehold_model::{Key, Nanos, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -23,16 +23,6 @@ use crate::clock;
 
 /// The round-trip estimate before the first measurement.
 const ROUND_TRIP_INITIAL: Nanos = Nanos::from_millis(5);
-
-/// The process clock, for the node's wallet.
-#[derive(Debug)]
-pub(super) struct NodeClock;
-
-impl Clock for NodeClock {
-    fn boot(&self) -> BootTime {
-        clock::boot()
-    }
-}
 
 /// The cluster, as the source of a node's own leases.
 pub(crate) struct NodeUpstream {
