@@ -33,7 +33,7 @@ impl World {
     }
 
     pub(crate) fn remove_rules(&self, version: u64) {
-        let none = KnownRules::of(RulesVersion(version), SECRET, [String::new(); 0]).expect("valid rules");
+        let none = KnownRules::of(RulesVersion(version), SECRET, Vec::<String>::new()).expect("valid rules");
         self.rules.send_replace(Some(Arc::new(none)));
     }
 
