@@ -1,6 +1,7 @@
 //! One caller sends many requests at once, which its own limit refuses. A limit that it shares has room for all that pass.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_decide::Usage;
@@ -94,7 +95,7 @@ fn bursts_that_a_shared_limit_refuses_take_no_turns_of_their_shapers() {
 
 #[test]
 fn a_burst_fills_a_shaper_that_has_a_little_less_room_than_the_limit_beside_it() {
-    sweep(40, async |mut rng| {
+    sweep(120, async |mut rng| {
         let bucket = format!("limit: {}/day", rng.pick(&[11, 12, 15, 25]));
         let limits = rules(&[&bucket, "limit: 24/day, algorithm: shaper, queue: 9"]);
         let (world, call) = (World::new(1, rng.below(u64::MAX), &limits), Call::check("a", 1).hurried());
@@ -102,11 +103,12 @@ fn a_burst_fills_a_shaper_that_has_a_little_less_room_than_the_limit_beside_it()
         let places = rng.pick(&[&[0][..], &[3], &[0, 1], &[3, 4, 5]]);
         let callers: Vec<_> = places.iter().cycle().take(40).map(|&place| (rng.below(3), place)).collect();
 
-        join_all(callers.into_iter().map(async |(at_ms, place)| {
+        let burst = join_all(callers.into_iter().map(async |(at_ms, place)| {
             pause(at_ms).await;
             world.send(place, &call).await
-        }))
-        .await;
+        }));
+        // The first requests are held up between the two limits.
+        tokio::join!(burst, world.cluster.hand_over(Duration::from_millis(rng.pick(&[4, 8, 16]))));
 
         pause(2_000).await;
         let used: Vec<_> = call.used(&world.processes[0]).await.iter().map(|rule| rule.0).collect();

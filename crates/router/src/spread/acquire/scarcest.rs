@@ -77,12 +77,13 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         }
     }
 
-    /// Whether every other part is known to have more room, or is unlikely to refuse.
-    pub(super) fn has_least_room(&self, index: usize) -> bool {
+    /// Whether every other part is unlikely to refuse what this one admits. Each node may have sent them as many requests before.
+    pub(super) fn has_far_less_room(&self, index: usize) -> bool {
         let Some(least) = room(&self.parts[index], &self.remaining) else { return false };
         let is_ample = |part| charges(part).all(|(demand, limit)| !is_scarce(limit, demand));
         let mut others = self.parts[..index].iter().chain(&self.parts[index + 1..]);
-        others.all(|part| room(part, &self.remaining).map_or_else(|| is_ample(part), |room| room > least))
+        let needed = least.saturating_mul(NODES + 1);
+        others.all(|part| room(part, &self.remaining).map_or_else(|| is_ample(part), |room| room > needed))
     }
 
     async fn preview_contested_counters(&self, first: usize, bursts: &BurstGuard<'_>) -> Remaining {

@@ -49,7 +49,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         if ticket.has_to_wait() {
             let turn = timeout_at(self.router.host(), self.quarter_of_time_left(), ticket.turn()).await;
             // Those in flight will fill it, but a preview would not show that yet.
-            if turn.is_none() && self.has_short_timeout() && self.has_least_room(first) {
+            if turn.is_none() && self.has_short_timeout() && self.has_far_less_room(first) {
                 self.parts[..=first].rotate_right(1);
                 return Some(ticket);
             }
