@@ -444,7 +444,7 @@ fn reports_count_under_the_plan_of_a_blocked_customer_whatever_the_default() {
 
 #[test]
 fn reports_of_a_blocked_customer_count_under_the_callers_limit() {
-    for default in ["blocked", "unlimited", "5/s"] {
+    for default in ["blocked", "5/s"] {
         everywhere(&[&format!("limit: {default}, post_paid: true, caller_limit: true")], async |world| {
             let call = |cost| Call {
                 limits: vec![CallerLimit::new("r0", "1000/day", None)],
@@ -482,6 +482,19 @@ fn a_settlement_keeps_the_refill_of_a_limit_that_was_raised() {
         pause(2_000).await;
         settle(world, &open, 990).await;
         assert_eq!(used(world).await, 0);
+    });
+}
+
+#[test]
+fn a_cancellation_leaves_no_usage_of_its_own_under_a_rate_that_was_lowered() {
+    simulate(async {
+        let world = &World::new(1, 0, &rules(&["limit: 100/min, lease: never"]));
+        let open = reserve(world, 50).await.unwrap();
+        assert!(world.send(0, &Call::check("a", 50)).await.is_allowed());
+        world.set_override("a", "100/day");
+        pause(20_000).await;
+        settle(world, &open, 0).await;
+        assert_eq!(used(world).await, 50);
     });
 }
 

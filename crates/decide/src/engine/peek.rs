@@ -34,8 +34,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
         if !plan.only_peeks() {
-            self.preview_refused(plan, deadline).await?;
-            return Ok(PlanStatus::Done);
+            return match self.preview_refused(plan, deadline).await {
+                // An error could fail open.
+                Err(error) if !plan.is_refused() => Err(error),
+                Ok(()) | Err(_) => Ok(PlanStatus::Done),
+            };
         }
         let result = self.preview(plan, plan.as_preview_with_trials(self.demands_max), deadline).await?;
         // Only a peek falls back to the reserve. A refused request must not spend it.
@@ -67,10 +70,15 @@ impl<A: Authority, H: Host> Engine<A, H> {
             deadline.call(|| self.authority.preview(&limits, plan.terms(), &checks, deadline.0)).await?;
         let Some(mut previewed) = decisions_of(result) else { return Ok(()) };
         if previewed.acquired.admitted || has_lockouts {
-            let current = decisions_of(self.preview(plan, plan.as_peeks(), deadline).await?);
-            let Some(current) = current else { return Ok(()) };
-            previewed.replace_with_peeks(&current);
-            previewed.acquired.admitted &= current.acquired.admitted;
+            match self.preview(plan, plan.as_peeks(), deadline).await.map(decisions_of) {
+                Ok(Some(current)) => {
+                    previewed.replace_with_peeks(&current);
+                    previewed.acquired.admitted &= current.acquired.admitted;
+                }
+                failed if previewed.acquired.admitted => return failed.map(drop),
+                // The denial stands without the lockout's time.
+                Ok(None) | Err(_) => {}
+            }
         }
         plan.record_decisions(&previewed);
         Ok(())

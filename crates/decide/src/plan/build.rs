@@ -403,7 +403,10 @@ fn overridden(
     let is_post_paid = enforced_post_paid
         .any(|rule| matches!(Rule::explain(rule, &descriptor.attributes), Err(Mismatch::Unlimited)));
     // Under `caller_limit`, its `lease: never` leaves write-behind on.
-    let options = domain.override_options().with_caller_limit(!replaces_exact).with_post_paid(is_post_paid);
+    let options = domain
+        .override_options()
+        .with_caller_limit(!replaces_exact)
+        .with_post_paid(is_post_paid && !replaces_exact);
     let rule = Rule { options, ..domain.bare_rule(keys, Arc::clone(&limit)) };
     post_paid.insert(0, Matched { rule: Arc::new(rule), limit, escrow: None, key: Some(key.finish()) });
     post_paid

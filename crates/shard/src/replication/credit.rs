@@ -279,11 +279,11 @@ impl Shard {
         self.store_credits(key, credits, at);
     }
 
-    /// Removes up to `units` of usage, and returns how many.
+    /// Removes up to `units` of usage, and returns how many. A bucket keeps its timestamp, because its limit may have changed
+    /// since, and the next check then refills it at the new rate.
     pub(super) fn credit(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) -> u64 {
         self.change_counter(key, spec, at, |limit, state, out| {
             let credited = limit.charged(state, at, out.units()).min(units);
-            // A bucket keeps its timestamp. Its limit may have been raised since, and the next check then refills at that rate.
             let credited_at = if let State::Bucket(bucket) = state { bucket.at } else { at };
             limit.perform(Operation::Refund, state, credited_at, TokenRequest::exactly(credited), out);
             // A sliding log's usage can exceed the largest cost of one refund.

@@ -186,6 +186,12 @@ impl Shard {
             .saturating_sub(self.credited_since(key, charged_at))
             .max(ask.min)
             .saturating_sub(refilled);
+        if lowest < unused {
+            // The refill that stands in for the rest must stay, even if the rate has been lowered.
+            self.change_counter(key, spec, at, |limit, state, out| {
+                limit.charge_with_leases(state, at, 0, out.units())
+            });
+        }
         let unused = unused.min(lowest);
         // A lower burst has clipped the tokens between it and the former one. Those beyond are debt, which was not clipped.
         let burst =

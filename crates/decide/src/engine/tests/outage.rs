@@ -17,6 +17,8 @@ struct Cluster {
     down: Mutex<Vec<u64>>,
     previews: Mutex<u32>,
     loses_next_reply: Mutex<bool>,
+    /// It is overloaded once it has had this many previews.
+    previews_max: Mutex<u32>,
 }
 
 impl Cluster {
@@ -26,6 +28,7 @@ impl Cluster {
             down: Mutex::default(),
             previews: Mutex::default(),
             loses_next_reply: Mutex::default(),
+            previews_max: Mutex::new(u32::MAX),
         }
     }
 
@@ -72,6 +75,9 @@ impl Authority for Cluster {
         acquire: &Acquire,
         deadline: Option<Instant>,
     ) -> Result<ProposalReply, ProposeError> {
+        if *self.previews.lock() >= *self.previews_max.lock() {
+            return Err(ProposeError::Overloaded("full"));
+        }
         *self.previews.lock() += 1;
         self.reach(limits, acquire, deadline).await?;
         self.counters.preview(limits, terms, acquire, deadline).await
@@ -183,6 +189,23 @@ async fn a_reservation_whose_reply_is_lost_beside_a_known_outage_is_cancelled() 
     assert_eq!((reserved.answer.verdict, reserved.reservation), (Verdict::Unavailable, None));
     sleep(Duration::from_secs(1)).await;
     assert_eq!(remaining_per_rule(&peek(&engine, IP).await), [Some(5)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_block_and_a_previewed_denial_stand_if_the_owner_is_overloaded() {
+    for previews_max in [0, 1] {
+        let rules = "{ domain: d, overrides: [{ limit: user, values: [u], set: blocked }], limits: [
+            { name: user, per: [user], limit: 3/day }, { name: ip, per: [ip], limit: 5/day, block_for: 1h }] }";
+        let engine = engine_with_authority(Cluster::new(), rules);
+        assert_eq!(admitted(&engine, IP, 5).await, 5);
+        *engine.authority().previews_max.lock() = previews_max;
+        let request = Request { request_id: Some(engine.request_id("d", "x")), ..request_with_cost(BOTH, 1) };
+        let answer = engine.check(&request, None).await.unwrap();
+        assert_eq!(
+            (answer.verdict, answer.violated().count()),
+            (Verdict::OverLimit, 1 + previews_max as usize)
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
