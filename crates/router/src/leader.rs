@@ -439,10 +439,11 @@ impl<T> Leader<T> {
     /// `NotLeader` promises that nothing was charged, also not from memory. An overload stays one, because an unknown outcome
     /// could fail open.
     fn fail(&mut self, waiter: Waiter<T>, error: AttemptError) {
-        let is_charged = waiter.replies.iter().flatten().any(|reply| {
-            matches!(reply, Reply::Acquired(acquired) if acquired.admitted && acquired.decisions.iter().any(|decision| decision.granted > 0))
-        });
-        let is_unknown = is_charged && error == AttemptError::NotLeader;
+        let is_charge = |reply: &Reply| {
+            matches!(reply, Reply::Acquired(acquired)
+                if acquired.admitted && acquired.decisions.iter().any(|decision| decision.granted > 0))
+        };
+        let is_unknown = error == AttemptError::NotLeader && waiter.replies.iter().flatten().any(is_charge);
         self.finish(waiter.ticket, Err(if is_unknown { AttemptError::Unknown } else { error }));
     }
 

@@ -131,7 +131,9 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
         let has_timed_out = self.deadline.left(Instant::now()).is_zero();
         let unanswered = answer.matched().filter(|one| is_unanswered(one)).count();
         let lacks_reply = has_waited && (has_timed_out || unanswered > unsent.len());
-        unsent.retain(|_| !has_timed_out);
+        if has_timed_out {
+            unsent.clear();
+        }
         Ok(Attempt { answer, lacks_reply, unsent })
     }
 

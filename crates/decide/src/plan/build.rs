@@ -400,13 +400,11 @@ fn overridden(
     let limit = Arc::new(limit.clone());
     // An unlimited rule is no match, but still says that the cost comes later.
     let mut enforced_post_paid = domain.rules.iter().filter(|rule| rule.post_paid() && !rule.shadow);
-    let is_post_paid = enforced_post_paid
-        .any(|rule| matches!(Rule::explain(rule, &descriptor.attributes), Err(Mismatch::Unlimited)));
+    let is_post_paid = !replaces_exact
+        && enforced_post_paid
+            .any(|rule| matches!(Rule::explain(rule, &descriptor.attributes), Err(Mismatch::Unlimited)));
     // Under `caller_limit`, its `lease: never` leaves write-behind on.
-    let options = domain
-        .override_options()
-        .with_caller_limit(!replaces_exact)
-        .with_post_paid(is_post_paid && !replaces_exact);
+    let options = domain.override_options().with_caller_limit(!replaces_exact).with_post_paid(is_post_paid);
     let rule = Rule { options, ..domain.bare_rule(keys, Arc::clone(&limit)) };
     post_paid.insert(0, Matched { rule: Arc::new(rule), limit, escrow: None, key: Some(key.finish()) });
     post_paid

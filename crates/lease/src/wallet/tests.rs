@@ -540,22 +540,25 @@ fn what_a_large_request_lacks_of_a_lease_is_consumed_at_the_owner() {
     assert_eq!(holder.wallet.held(KEY, ms(2 * ROUND_TRIP_MS)), 0);
 }
 
-#[test]
-fn a_multi_token_request_on_an_unleased_limit_needs_an_exact_check() {
+/// Its owner had tokens, but leased none.
+fn holder_of_unleased_limit() -> TestHolder {
     let mut holder = new_holder();
     holder.queue_ten_checks(0);
     let sent = holder.next_request(0);
     holder.deliver_reply(sent.id, &LeaseReply { sync: 10, ..empty_reply() }, ROUND_TRIP_MS);
+    holder
+}
+
+#[test]
+fn a_multi_token_request_on_an_unleased_limit_needs_an_exact_check() {
+    let mut holder = holder_of_unleased_limit();
     assert!(matches!(holder.check_at(2, 20), CheckOutcome::NoRoom));
     let _ticket = holder.queue_check(1, 20);
 }
 
 #[test]
 fn multi_token_requests_find_out_when_a_limit_is_leased_again() {
-    let mut holder = new_holder();
-    holder.queue_ten_checks(0);
-    let sent = holder.next_request(0);
-    holder.deliver_reply(sent.id, &LeaseReply { sync: 10, ..empty_reply() }, ROUND_TRIP_MS);
+    let mut holder = holder_of_unleased_limit();
     assert!(matches!(holder.check_at(5, 1_100), CheckOutcome::NoRoom));
     let probe = holder.next_request(1_100);
     holder.deliver_reply(probe.id, &full_grant(&probe.ask, 1), 1_110);
