@@ -17,6 +17,7 @@ use super::error::{Report, did_you_mean, quoted};
 use super::fields::{Fields, collect_all_or_none, expect_list, expect_text};
 use super::limit_fields::read_unlimited_or_blocked;
 use super::normalize::Normalizers;
+use super::pattern::value_as_network;
 use super::rule::ParsedRule;
 use super::warnings::malformed_network;
 use super::yaml::Node;
@@ -132,7 +133,10 @@ fn add_stored(
             values,
         ))
     });
-    for (position, stored, limit, values) in valid.collect::<Vec<_>>() {
+    let mut valid: Vec<_> = valid.collect();
+    // Wider networks come first, because they apply when a narrower override ends.
+    valid.sort_by_cached_key(|(_, stored, _, values)| targets[&*stored.rule].prefix_len(values, normalizers));
+    for (position, stored, limit, values) in valid {
         let Some(target) = targets.get_mut(&*stored.rule) else { continue };
         let beneath = target.override_so_far(&values, collected, normalizers);
         let next = beneath.map_or(&target.parsed.limit, Arc::as_ref);
@@ -147,6 +151,12 @@ impl RuleWithOverrides {
     pub(super) fn new(keys: RuleKeys, parsed: ParsedRule) -> Self {
         let keys = if parsed.limit_fields.is_concurrency() { keys.for_slots() } else { keys };
         Self { parsed, keys, overrides: BTreeMap::new(), networks: ByNetwork::default() }
+    }
+
+    /// That of the first address or network among a counter's values.
+    fn prefix_len(&self, values: &[Box<[u8]>], normalizers: &Normalizers) -> Option<u8> {
+        let counted = normalizers.counted_as(&self.parsed.when.predicates, &self.parsed.per, values);
+        Some(counted.iter().find_map(|value| value_as_network(value))?.prefix_len())
     }
 
     /// The limit that the overrides added so far give these values.

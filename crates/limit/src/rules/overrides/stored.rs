@@ -336,12 +336,21 @@ mod tests {
                 expires_at_ms,
                 ..nine_per_second(value)
             };
-            let stored = StoredOverrides(vec![block("10.0.0.0/8", of_network), block("10.1.2.3", own)]);
-            let domain = domain(&stored.append_to(RULES).unwrap());
-            let matched =
-                Rule::matched(&domain.rules[0], &[Attribute { name: "user", value: b"10.1.2.3" }]).unwrap();
-            let restriction = matched.rule.restriction(&matched.limit).unwrap();
-            assert_eq!((restriction.end_ms(), restriction.next.n()), (end, 2));
+            for (inner, is_inner_older) in
+                [("10.1.2.3", false), ("10.1.2.3", true), ("10.1.0.0/16", false), ("10.1.0.0/16", true)]
+            {
+                let mut stored = vec![block("10.0.0.0/8", of_network), block(inner, own)];
+                stored.rotate_left(is_inner_older.into());
+                let domain = domain(&StoredOverrides(stored).append_to(RULES).unwrap());
+                let attributes = [Attribute { name: "user", value: b"10.1.2.3" }];
+                let matched = Rule::matched(&domain.rules[0], &attributes).unwrap();
+                let restriction = matched.rule.restriction(&matched.limit).unwrap();
+                assert_eq!(
+                    (restriction.end_ms(), restriction.next.n()),
+                    (end, 2),
+                    "{inner} {is_inner_older}"
+                );
+            }
         }
     }
 
