@@ -248,16 +248,24 @@ async fn long_domain_names_and_many_limits_load_from_feature_level_10() {
 
 #[test]
 fn a_setting_that_cannot_be_honoured_stops_the_start() {
-    for variable in [
-        ("CONFIG_TYPE", "ZOOKEEPER"),
-        ("GRPC_MAX_CONNECTION_AGE", "soon"),
-        ("LEASEHOLD_UPSTREAM", "no port"),
-        ("SHADOW_MODE", "maybe"),
-    ] {
+    for variable in
+        [("CONFIG_TYPE", "ZOOKEEPER"), ("LEASEHOLD_UPSTREAM", "no port"), ("SHADOW_MODE", "maybe")]
+    {
         let mut service = Service::spawn(&[CONFIG], &[variable]);
         assert_eq!(service.process.wait(STARTED_WITHIN).code(), Some(2));
         assert!(service.process.printed().contains(variable.0));
     }
+}
+
+#[test]
+fn an_invalid_optional_setting_is_a_warning() {
+    let variables = [
+        ("GRPC_MAX_CONNECTION_AGE", "soon"),
+        ("STOP_CACHE_KEY_INCREMENT_WHEN_OVERLIMIT", "yes"),
+        ("HEALTHY_WITH_AT_LEAST_ONE_CONFIG_LOADED", "on"),
+    ];
+    let printed = Service::start(&[CONFIG], &variables).process.printed();
+    assert!(variables.iter().all(|(name, _)| printed.contains(name)), "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -73,6 +73,8 @@ pub(super) struct Settings {
     /// Names only: the values may be passwords.
     ignored_store_variables: String,
     unsupported_variables: String,
+    /// Why variables keep their defaults. Released versions started with any value of these.
+    invalid_variables: Vec<anyhow::Error>,
 }
 
 /// The variables that are set and not empty.
@@ -93,6 +95,15 @@ impl Settings {
         ensure!((0.0..=1.0).contains(&near_limit_ratio), "NEAR_LIMIT_RATIO: use a number from 0 to 1");
         let folder = |name, default| env.text(name, default).trim_start_matches('/');
         let root = env.text("RUNTIME_ROOT", "/srv/runtime_data/current");
+        let (mut responses, mut invalid_variables) = (env.responses()?, Vec::new());
+        let mut optional_flag =
+            |name| env.flag(name).map_err(|error| invalid_variables.push(error)) == Ok(true);
+        responses.stop_increment_when_over_limit = optional_flag("STOP_CACHE_KEY_INCREMENT_WHEN_OVERLIMIT");
+        responses.healthy_only_with_rules = optional_flag("HEALTHY_WITH_AT_LEAST_ONE_CONFIG_LOADED");
+        let connection_age_max = env.duration("GRPC_MAX_CONNECTION_AGE").unwrap_or_else(|error| {
+            invalid_variables.push(error);
+            None
+        });
         Ok(Self {
             upstream: env.0.get("LEASEHOLD_UPSTREAM").map(|nodes| env.upstream(nodes)).transpose()?,
             xds: uses_xds.then(|| env.xds()).transpose()?,
@@ -103,16 +114,16 @@ impl Settings {
             grpc: env.address("GRPC_HOST", "GRPC_PORT", 8081)?,
             grpc_socket: env.path("GRPC_UDS"),
             tls: env.flag("GRPC_SERVER_USE_TLS")?.then(|| env.server_tls()).transpose()?,
-            connection_age_max: go_duration(env.text("GRPC_MAX_CONNECTION_AGE", "24h"))
-                .context("GRPC_MAX_CONNECTION_AGE: use a duration such as 5m or 1h30m")?,
+            connection_age_max: connection_age_max.unwrap_or(Duration::from_hours(24)),
             debug_port: env.parsed("DEBUG_PORT", "a port number")?,
             prometheus: env.flag("USE_PROMETHEUS")?.then(|| env.prometheus()).transpose()?,
             near_limit_ratio,
-            responses: env.responses()?,
+            responses,
             log_level: env.choice("LOG_LEVEL", &LOG_LEVELS)?,
             log_format: env.choice("LOG_FORMAT", &[("text", LogFormat::Text), ("json", LogFormat::Json)])?,
             ignored_store_variables: env.enabled(&STORE),
             unsupported_variables: env.enabled(&UNSUPPORTED),
+            invalid_variables,
         })
     }
 
@@ -125,6 +136,9 @@ impl Settings {
         }
         if !self.unsupported_variables.is_empty() {
             tracing::warn!(variables = self.unsupported_variables, "ignored: not supported");
+        }
+        for error in &self.invalid_variables {
+            tracing::warn!("ignored: {error}");
         }
     }
 }
@@ -151,6 +165,14 @@ impl Variables {
 
     fn flag(&self, name: &str) -> Result<bool> {
         Ok(self.choice(name, &BOOLEANS)?.unwrap_or(false))
+    }
+
+    fn duration(&self, name: &str) -> Result<Option<Duration>> {
+        let parse = |given: &String| {
+            go_duration(given)
+                .with_context(|| format!("{name} is {given:?}; use a duration such as 5m or 1h30m"))
+        };
+        self.0.get(name).map(parse).transpose()
     }
 
     fn address(&self, host: &str, port: &str, default: u16) -> Result<SocketAddr> {
@@ -245,8 +267,6 @@ impl Variables {
         options.shadow_mode = self.flag("SHADOW_MODE")?;
         options.quota_mode = self.flag("QUOTA_MODE")?;
         options.dynamic_metadata = self.flag("RESPONSE_DYNAMIC_METADATA")?;
-        options.stop_increment_when_over_limit = self.flag("STOP_CACHE_KEY_INCREMENT_WHEN_OVERLIMIT")?;
-        options.healthy_only_with_rules = self.flag("HEALTHY_WITH_AT_LEAST_ONE_CONFIG_LOADED")?;
         options.headers =
             self.flag("LIMIT_RESPONSE_HEADERS_ENABLED")?.then(|| ["Limit", "Remaining", "Reset"].map(header));
         Ok(options)
