@@ -15,6 +15,7 @@ const LATENCY: Duration = Duration::from_millis(2);
 struct Cluster {
     counters: SingleShard,
     down: Mutex<Vec<u64>>,
+    proposals: Mutex<u32>,
     previews: Mutex<u32>,
     loses_next_reply: Mutex<bool>,
     /// It is overloaded once it has had this many previews.
@@ -26,6 +27,7 @@ impl Cluster {
         Self {
             counters: SingleShard::new(Bounds::default()),
             down: Mutex::default(),
+            proposals: Mutex::default(),
             previews: Mutex::default(),
             loses_next_reply: Mutex::default(),
             previews_max: Mutex::new(u32::MAX),
@@ -61,6 +63,7 @@ impl Authority for Cluster {
         proposal: Proposal,
         deadline: Option<Instant>,
     ) -> Result<ProposalReply, ProposeError> {
+        *self.proposals.lock() += 1;
         if let Command::Acquire(acquire) = &proposal.batch.commands[0] {
             self.reach(&proposal.batch.limits, acquire, deadline).await?;
         }
@@ -189,6 +192,31 @@ async fn a_reservation_whose_reply_is_lost_beside_a_known_outage_is_cancelled() 
     assert_eq!((reserved.answer.verdict, reserved.reservation), (Verdict::Unavailable, None));
     sleep(Duration::from_secs(1)).await;
     assert_eq!(remaining_per_rule(&peek(&engine, IP).await), [Some(5)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reservation_that_is_refused_during_a_partial_outage_sends_no_needless_cancellations() {
+    // It is refused by the dead shard's rule, by the healthy shard's limit, or for a lost reply. Only the last is cancelled.
+    for (user, cost, loses_reply, verdict, proposals) in [
+        ("deny", 2, false, Verdict::Unavailable, 0),
+        ("allow", 3, false, Verdict::OverLimit, 1),
+        ("allow", 2, true, Verdict::Unavailable, 2),
+    ] {
+        let rules = format!(
+            "domain: d\nlimits:
+  - {{ name: user, per: [user], limit: 3/day, on_unavailable: {user} }}
+  - {{ name: ip, per: [ip], limit: 5/day, on_unavailable: deny }}"
+        );
+        let engine = engine_with_authority(Cluster::new(), &rules);
+        assert_eq!(admitted(&engine, IP, 3).await, 3);
+        open_breaker(&engine).await;
+        *engine.authority().loses_next_reply.lock() = loses_reply;
+        *engine.authority().proposals.lock() = 0;
+        let options = CheckOptions::within(Some(ENVOY_TIMEOUT));
+        let reserved = engine.reserve(&request_with_cost(BOTH, cost), options).await.unwrap();
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!((reserved.answer.verdict, *engine.authority().proposals.lock()), (verdict, proposals));
+    }
 }
 
 #[tokio::test(start_paused = true)]
