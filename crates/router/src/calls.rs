@@ -333,23 +333,36 @@ impl Calls {
         Some(call)
     }
 
-    /// The oldest queued calls of a group that fit into one message, and their commands.
+    /// The oldest queued calls of a group that fit into one message, and their commands. A leader keeps a message until its
+    /// latest deadline, so calls that [must not be kept as long](late::kept_until_max) get another.
     fn gather(&mut self, group: Group, kind: Kind) -> Option<(Vec<CallId>, Arc<Batch>)> {
         let GroupState { session, queues, .. } = self.groups.get_mut(&group)?;
         let queue = &mut queues[kind as usize];
         let mut ids = Vec::with_capacity(queue.calls.len().min(BATCH_COMMANDS_MAX));
         let (mut size, mut merger) =
             (BatchSize::default(), Merger::with_capacity(queue.queued.min(BATCH_COMMANDS_MAX)));
+        let (mut latest_deadline, mut kept_until_max, mut skipped) = (Time(0), Time(u64::MAX), Vec::new());
         while let Some(&id) = queue.calls.front() {
-            if let Some(Call { request: Request::Commands(batch), .. }) = self.calls.get(id) {
-                if !size.add(batch) {
+            if let Some(Call { request: Request::Commands(batch), deadline, .. }) = self.calls.get(id) {
+                let own_max =
+                    kind.is_urgent().then(|| late::kept_until_max(&batch.limits, *deadline)).flatten();
+                let (latest, max) = (
+                    latest_deadline.max(*deadline),
+                    own_max.map_or(kept_until_max, |own| own.min(kept_until_max)),
+                );
+                if latest > max {
+                    skipped.push(id);
+                } else if size.add(batch) {
+                    (latest_deadline, kept_until_max) = (latest, max);
+                    merger.add(batch, |_| true);
+                    ids.push(id);
+                } else {
                     break;
                 }
-                merger.add(batch, |_| true);
-                ids.push(id);
             }
             queue.calls.pop_front();
         }
+        skipped.into_iter().rev().for_each(|id| queue.calls.push_front(id));
         merger.settle(session.settled());
         (!ids.is_empty()).then(|| (ids, Arc::new(merger.finish())))
     }
@@ -391,7 +404,9 @@ impl Calls {
         if is_batch {
             let queue = self.queue(group, kind);
             (queue.queued, queue.sent) = (queue.queued - commands, queue.sent + commands);
-            queue.delayed_until = now + kind.batch_delay(queue.messages);
+            // Urgent checks that were left out have had their delay.
+            let is_split = kind.is_urgent() && queue.queued > 0;
+            queue.delayed_until = if is_split { now } else { now + kind.batch_delay(queue.messages) };
             (queue.messages, queue.last_sent_at) = (queue.messages + 1, now);
         }
         if is_batch && to != node {

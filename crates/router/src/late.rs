@@ -5,12 +5,15 @@
 use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
-use leasehold_limit::late::{WhenLate, grace, is_short_for};
+use leasehold_limit::late::{WhenLate, grace, is_short_for, lockout_grace};
 use leasehold_limit::{Operation, RetryAfter};
 use leasehold_model::Stamp;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, LimitSpec, Reply, limit_index};
 
 use crate::Time;
+
+/// Checks whose deadlines are this close always share a message. A very fast limit would otherwise need one for each.
+const DEADLINE_SLACK_MIN: Duration = Duration::from_millis(10);
 
 /// A leader's reply to an urgent check that needs a commit, in a message whose other replies must not wait for that. The
 /// router sends the check again, which charges it no second time.
@@ -69,6 +72,13 @@ pub(crate) fn may_be_late(limits: &[LimitSpec], timeout: Duration) -> bool {
 /// Until when a check under these limits is followed up if it misses its `deadline`.
 pub(crate) fn grace_end(limits: &[LimitSpec], deadline: Time) -> Time {
     deadline + grace(limits.iter().map(|spec| &spec.limit))
+}
+
+/// Until when a leader may keep an urgent check whose follow-up ends at `deadline`, if it could start a lockout. The slack lets
+/// it share a message with the checks of other callers.
+pub(crate) fn kept_until_max(limits: &[LimitSpec], deadline: Time) -> Option<Time> {
+    let grace = lockout_grace(limits.iter().map(|spec| &spec.limit))?;
+    Some(deadline + DEADLINE_SLACK_MIN.max(grace / 4))
 }
 
 /// Whether a batch of urgent checks has these limits. Such checks are batched only with each other.

@@ -36,6 +36,18 @@ impl Node {
         self.calls.start(SHARD, request, self.now + timeout, None)
     }
 
+    /// Starts a check that fails open, under a limit of `n` per second with a burst of ten.
+    fn start_urgent(&mut self, n: u64, block_for: Option<Nanos>, timeout: Duration) -> OutcomeReceiver {
+        let limit = Limit::new(Algorithm::TokenBucket { burst: 10 }, n, Nanos::from_secs(1)).unwrap();
+        let limit = block_for.into_iter().fold(limit.with_when_late(WhenLate::Charge), Limit::with_block_for);
+        let limits =
+            vec![LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit }];
+        let deadline = late::grace_end(&limits, self.now + timeout);
+        let batch =
+            Batch { limits, commands: vec![Command::Acquire(Acquire::default())], ..Batch::default() };
+        self.calls.start(SHARD, Request::Commands(Arc::new(batch)), deadline, None).0
+    }
+
     /// The messages that are due, on a node whose replica follows no leader, so that it tries the others in order.
     fn poll(&mut self) -> Vec<Message> {
         let leaders =
@@ -295,4 +307,34 @@ fn a_slow_leader_gets_a_late_check_once_and_is_not_skipped() {
         let leader_only = |_| Leaders::Elsewhere { followed: Some(sent.to), others: Vec::new() };
         assert_eq!(node.calls.poll(node.now, leader_only).0.len(), 1);
     }
+}
+
+/// The commands and the timeout in milliseconds of each message, for urgent checks of these rates, lockouts and timeouts.
+fn urgent_messages(checks: &[(u64, Option<Nanos>, u64)]) -> Vec<(usize, u128)> {
+    let mut node = Node::new();
+    let start =
+        |&(n, block_for, timeout_ms)| node.start_urgent(n, block_for, Duration::from_millis(timeout_ms));
+    let _pending: Vec<_> = checks.iter().map(start).collect();
+    let messages = node.poll();
+    messages.iter().map(|message| (command_count(message), message.timeout.as_millis())).collect()
+}
+
+#[test]
+fn a_check_under_block_for_is_not_kept_at_its_leader_by_the_deadlines_of_others() {
+    // Half of this burst refills in 50 ms.
+    let (locking, plain) = ((100, Some(Nanos::from_secs(60)), 10), (100, None, 10));
+    assert_eq!(urgent_messages(&[locking, plain, locking, plain, plain]), [(2, 60), (3, 210)]);
+    assert_eq!(urgent_messages(&[plain, locking, plain, locking, plain]), [(3, 210), (2, 60)]);
+}
+
+#[test]
+fn checks_under_a_slower_limit_with_block_for_share_a_message_with_any_other() {
+    let (locking, plain) = ((10, Some(Nanos::from_secs(60)), 10), (100, None, 99));
+    assert_eq!(urgent_messages(&[locking, plain, locking, plain]), [(4, 299)]);
+}
+
+#[test]
+fn checks_under_a_very_fast_limit_with_block_for_share_a_message_if_their_deadlines_are_close() {
+    let locking = |timeout_ms| (5_000, Some(Nanos::from_secs(60)), timeout_ms);
+    assert_eq!(urgent_messages(&[locking(2), locking(11), locking(7)]), [(3, 12)]);
 }
