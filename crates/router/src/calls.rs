@@ -18,7 +18,8 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{NodeId, TraceContext};
 use leasehold_shard::{Batch, Command, Reply};
 
-use self::kind::{Kind, batch_delay_max};
+pub(crate) use self::kind::Kind;
+use self::kind::batch_delay_max;
 use crate::merge::{BATCH_COMMANDS_MAX, BatchSize, COMMANDS_WAITING_MAX, Merger};
 use crate::route::{Attempt, Route};
 use crate::sessions::Session;
@@ -194,12 +195,12 @@ impl Calls {
     pub(crate) fn start(
         &mut self,
         group: Group,
+        kind: Kind,
         request: Request,
         deadline: Time,
         trace: Option<TraceContext>,
     ) -> (OutcomeReceiver, bool) {
         let (done, pending) = oneshot::channel();
-        let kind = Kind::of(&request);
         let call = Call {
             group,
             kind,

@@ -8,6 +8,7 @@ use leasehold_control::FeatureLevels;
 use leasehold_model::{RequestId, ShardId};
 use leasehold_shard::{Acquire, Command, LimitSpec, Reply};
 
+use crate::calls::Kind;
 use crate::spread::single_command_batch;
 use crate::{Group, Host, Request, RequestError, Router, Time, await_recall};
 
@@ -91,7 +92,7 @@ impl<H: Host> Router<H> {
         request: Request,
         deadline: Time,
     ) -> Result<Reply, RequestError> {
-        self.call(Group::Shard(shard), request, deadline, None)
+        self.call(Group::Shard(shard), Kind::of(&request), request, deadline, None)
             .await?
             .replies
             .pop()

@@ -10,7 +10,7 @@ use leasehold_model::{NodeId, ShardId, TraceContext};
 use leasehold_placement::Shards;
 use parking_lot::Mutex;
 
-use crate::calls::{Calls, Finished};
+use crate::calls::{Calls, Finished, Kind};
 use crate::permits::Permits;
 use crate::spread::{ArrivalOrder, Bursts, OpenReports, RecentRefusals, RecentReports};
 use crate::{Group, Host, Message, MessageId, Meters, Request, RequestError, Response, Time};
@@ -138,7 +138,8 @@ impl<H: Host> Router<H> {
         command: control::Command,
         deadline: Time,
     ) -> Result<ControlReply, RequestError> {
-        let finished = self.call(Group::Control, Request::Control(Arc::new(command)), deadline, None).await?;
+        let request = Request::Control(Arc::new(command));
+        let finished = self.call(Group::Control, Kind::of(&request), request, deadline, None).await?;
         Ok(ControlReply {
             reply: finished.control.ok_or(RequestError::Deadline)?,
             repeated: finished.repeated,
@@ -148,11 +149,12 @@ impl<H: Host> Router<H> {
     pub(crate) async fn call(
         &self,
         group: Group,
+        kind: Kind,
         request: Request,
         deadline: Time,
         trace: Option<TraceContext>,
     ) -> Result<Finished, RequestError> {
-        let (pending, wake) = self.0.calls.lock().start(group, request, deadline, trace);
+        let (pending, wake) = self.0.calls.lock().start(group, kind, request, deadline, trace);
         if wake {
             self.host().wake();
         }

@@ -12,6 +12,7 @@ use leasehold_lease::FallbackSlotRequest;
 use leasehold_model::ShardId;
 use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply};
 
+use crate::calls::Kind;
 use crate::preview::{Query, fingerprint};
 use crate::sessions::OpenIds;
 use crate::spread::single_command_batch;
@@ -24,6 +25,7 @@ pub(crate) struct ShardCall<H> {
     router: Router<H>,
     shard: ShardId,
     batch: Arc<Batch>,
+    is_resolving: bool,
     _ids: Option<OpenIds>,
 }
 
@@ -48,13 +50,18 @@ impl<H: Host> Router<H> {
             });
         }
         restrict_to_level(&mut batch, || self.host().control().feature_level());
-        ShardCall { router: self.clone(), shard, batch: Arc::new(batch), _ids: ids }
+        ShardCall { router: self.clone(), shard, batch: Arc::new(batch), is_resolving: false, _ids: ids }
     }
 }
 
 impl<H: Host> ShardCall<H> {
     pub(crate) fn batch(&self) -> &Batch {
         &self.batch
+    }
+
+    /// The same call, to be repeated only to find out what it charged.
+    pub(crate) fn into_resolving(self) -> Self {
+        Self { is_resolving: true, ..self }
     }
 
     /// Whether sending it again tells what an earlier attempt charged.
@@ -90,7 +97,9 @@ impl<H: Host> ShardCall<H> {
                 return Ok(vec![reply]);
             }
             let request = Request::Commands(Arc::clone(batch));
-            let finished = router.call(Group::Shard(*shard), request, deadline, span.context()).await?;
+            let kind = Kind::of(&request);
+            let kind = if self.is_resolving { kind.resolving() } else { kind };
+            let finished = router.call(Group::Shard(*shard), kind, request, deadline, span.context()).await?;
             span.attempts(finished.attempts);
             Ok(finished.replies)
         };

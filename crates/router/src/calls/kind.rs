@@ -18,11 +18,14 @@ const BATCH_DELAY_DIVISOR: u32 = 16;
 
 /// How the leader is expected to answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// Urgent checks that wait for a commit. They are sent first, so that the hits refused behind them do not overtake them.
     Returned,
     FromMemory,
     AfterCommit,
+    /// The retries that precede rollbacks. They wait for the commit that made them late, and have a long timeout. A check in their
+    /// message would be late too, and be charged after its caller was refused.
+    Resolving,
     /// Either way. The leader [returns](late::SEND_AGAIN) the checks that would hold up the others.
     Urgent,
     /// With the leader's next round of reports.
@@ -34,9 +37,9 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    pub(super) const COUNT: usize = 7;
+    pub(super) const COUNT: usize = 8;
 
-    pub(super) fn of(request: &Request) -> Self {
+    pub(crate) fn of(request: &Request) -> Self {
         let batch = match request {
             Request::Commands(batch) => batch,
             Request::Preview(_) => return Self::Preview,
@@ -58,6 +61,11 @@ impl Kind {
         batch.commands.iter().map(kind).max().unwrap_or(Self::AfterCommit)
     }
 
+    /// The kind of a call that is repeated only to find out what it charged.
+    pub(crate) const fn resolving(self) -> Self {
+        if matches!(self, Self::FromMemory | Self::AfterCommit) { Self::Resolving } else { self }
+    }
+
     pub(super) const fn is_urgent(self) -> bool {
         matches!(self, Self::Urgent | Self::Returned)
     }
@@ -73,7 +81,7 @@ impl Kind {
             Self::FromMemory | Self::Preview => BATCH_DELAY_MAX,
             Self::Returned => Duration::ZERO,
             Self::Urgent => BATCH_DELAY_MIN,
-            Self::AfterCommit | Self::Unhurried | Self::Registration => {
+            Self::AfterCommit | Self::Resolving | Self::Unhurried | Self::Registration => {
                 BATCH_DELAY_MAX.min(BATCH_DELAY_MIN * (1 << earlier))
             }
         }

@@ -33,7 +33,7 @@ impl Node {
     fn start_within(&mut self, commands: usize, timeout: Duration) -> (OutcomeReceiver, bool) {
         let commands = vec![Command::Reset(Reset { keys: vec![Key::MIN] }); commands];
         let request = Request::Commands(Arc::new(Batch { commands, ..Batch::default() }));
-        self.calls.start(SHARD, request, self.now + timeout, None)
+        self.calls.start(SHARD, Kind::of(&request), request, self.now + timeout, None)
     }
 
     /// Starts a check that fails open, under a limit of `n` per second with a burst of ten.
@@ -45,7 +45,7 @@ impl Node {
         let deadline = late::grace_end(&limits, self.now + timeout);
         let batch =
             Batch { limits, commands: vec![Command::Acquire(Acquire::default())], ..Batch::default() };
-        self.calls.start(SHARD, Request::Commands(Arc::new(batch)), deadline, None).0
+        self.calls.start(SHARD, Kind::Urgent, Request::Commands(Arc::new(batch)), deadline, None).0
     }
 
     /// The messages that are due, on a node whose replica follows no leader, so that it tries the others in order.
@@ -155,9 +155,9 @@ fn checks_from_memory_wait_for_each_other_and_never_for_a_commit() {
     let check = Command::Acquire(Acquire { id: None, remember_denial: false, demands: Vec::new() });
     let request = Request::Commands(Arc::new(Batch { commands: vec![check], ..Batch::default() }));
     let _commit = node.start(2);
-    let _first = node.calls.start(SHARD, request.clone(), node.now + SECOND, None);
+    let _first = node.calls.start(SHARD, Kind::of(&request), request.clone(), node.now + SECOND, None);
     assert_eq!(command_counts(&node.poll()), [1, 2]);
-    let _second = node.calls.start(SHARD, request, node.now + SECOND, None);
+    let _second = node.calls.start(SHARD, Kind::of(&request), request, node.now + SECOND, None);
     assert_eq!(node.next_poll_at(), Some(node.now + BATCH_DELAY_MAX));
 }
 
@@ -251,7 +251,8 @@ fn a_preview_waits_for_no_commands_and_leaves_nothing_unknown() {
     let _commands = node.start(1);
     node.poll();
     let request = Request::Preview(Arc::new((Vec::new(), Acquire::default())));
-    let (mut preview, wake) = node.calls.start(SHARD, request, node.now + BATCH_DELAY_MAX, None);
+    let (mut preview, wake) =
+        node.calls.start(SHARD, Kind::of(&request), request, node.now + BATCH_DELAY_MAX, None);
     assert!(wake && node.poll().len() == 1);
     node.poll_after(BATCH_DELAY_MAX);
     assert_eq!(outcome(&mut preview), Some(Err(RequestError::Unreached)));
@@ -292,6 +293,7 @@ fn a_slow_leader_gets_a_late_check_once_and_is_not_skipped() {
         let mut node = Node::new();
         let (mut late, _) = node.calls.start(
             SHARD,
+            Kind::Urgent,
             Request::Commands(Arc::new(batch.clone())),
             node.now + FOLLOW_UP_MAX,
             None,

@@ -93,7 +93,7 @@ impl<H: Host> Router<H> {
         else {
             return self.0.meters.count(Count::Stranded);
         };
-        let router = self.clone();
+        let (router, call) = (self.clone(), call.into_resolving());
         self.host().spawn(Box::pin(async move {
             let _permit = permit;
             let items = match router.retry(&call, resolve_by).await {
@@ -179,3 +179,6 @@ impl<H: Host> Router<H> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
