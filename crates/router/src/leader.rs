@@ -288,8 +288,13 @@ impl<T> Leader<T> {
     /// Stops answering from memory and commits what is left, so that a successor has nothing to charge. Returns whether
     /// that is complete; until then, poll and call it again.
     pub fn close(&mut self, replica: Replica<'_>) -> bool {
+        self.close_for(replica, CLOSED_FOR)
+    }
+
+    /// As [`Self::close`], but answers from memory again `duration` after the last call, unless a handover is under way.
+    pub fn close_for(&mut self, replica: Replica<'_>, duration: Nanos) -> bool {
         self.follow_replica(replica);
-        self.closed_until = replica.at.after(CLOSED_FOR);
+        self.closed_until = self.closed_until.max(replica.at.after(duration));
         !self.is_ahead_of_log()
             && !self.holds_standing_lease(replica.shard)
             && self.in_flight.as_ref().is_none_or(|(entry, _)| entry.holder.is_none())

@@ -119,9 +119,12 @@ pub(super) fn fits_behind(ahead: &[QueuedCommand<'_>], acquire: &Acquire, alone:
             let taken = ahead
                 .iter()
                 .filter(|queued| !stores_refusal(queued))
-                .map(|queued| cost_max(queued.command, demand.key));
+                .map(|queued| cost_max(queued.command, demand.key))
+                .sum::<u128>();
+            // A peek takes no token, but needs one.
+            let needed = taken + u128::from(taken > 0 && demand.ask.is_peek());
             demand.shadow
-                || (u128::from(decision.remaining) >= taken.sum()
+                || (u128::from(decision.remaining) >= needed
                     && !ahead.iter().any(|queued| locks_out(queued, demand.key)))
         })
 }

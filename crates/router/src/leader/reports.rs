@@ -8,7 +8,7 @@ use leasehold_model::{Nanos, Stamp};
 use leasehold_shard::{Acquire, Command, LimitSpec, QueuedCommand, Reply};
 
 use super::entries::next_round;
-use super::prediction::sharing_a_counter;
+use super::prediction::{fits_behind, sharing_a_counter};
 use super::urgent::may_refuse_early;
 use super::{Leader, Replica, Waiter};
 use crate::late;
@@ -43,6 +43,12 @@ impl<T> Leader<T> {
         let ahead = may_refuse_early(limits, acquire)
             .then(|| sharing_a_counter(self.queued_of(replica, Waiter::is_unhurried), acquire))
             .filter(|ahead| !ahead.is_empty() && is_new())?;
+        // Replaying them for every peek would take quadratic time on a hot key.
+        if let Reply::Acquired(alone) = self.uncommitted.preview(shard, limits, acquire, at)
+            && fits_behind(&ahead, acquire, &alone)
+        {
+            return None;
+        }
         let projected = self.uncommitted.projected(shard, &ahead, QueuedCommand { limits, command, at });
         let reply = projected.reviewed_preview(&mut self.recalls, limits, acquire, at);
         matches!(&reply, Reply::Acquired(acquired) if !acquired.admitted).then_some(reply)

@@ -4,6 +4,7 @@ mod lockouts;
 mod long_limits;
 mod queries;
 mod registrations;
+mod reports;
 mod retry;
 mod small_limits;
 
@@ -386,5 +387,19 @@ proptest! {
             }
             prop_assert_eq!(replies, expected);
         }
+    }
+}
+
+#[test]
+fn a_short_close_ends_soon_but_does_not_shorten_a_handover() {
+    for is_handover in [false, true] {
+        let (mut group, duration) = (LeaderAndShard::with_standing_lease(), Nanos::from_millis(50));
+        assert!(!is_handover || !group.with_leader(Leader::close));
+        while !group.with_leader(|leader, replica| leader.close_for(replica, duration)) {
+            group.commit();
+        }
+        group.now = group.now.after(duration);
+        group.renew_standing_lease();
+        assert_eq!(group.check_from_memory(&per_minute_bucket(), 1, 1), !is_handover);
     }
 }

@@ -57,6 +57,8 @@ impl Uncommitted {
             leader_permissions: shard.leader_permissions.clone(),
             ..Shard::standalone(shard.bounds)
         };
+        // The copied counters have their charges, unless a reset has cleared them.
+        copy.leader_permissions.takeovers.clear();
         copy.replication.takeover_history.clone_from(&shard.replication.takeover_history);
         for key in ahead.iter().flat_map(|queued| queued.holds()).filter(|key| !first_uses.contains_key(key))
         {
