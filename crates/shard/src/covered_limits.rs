@@ -22,8 +22,9 @@ const PAUSE: Nanos = Nanos::from_secs(15);
 /// Takeovers per limit. Each costs a counter its allowance. At the bound its checks commit
 /// first, until the oldest charge has expired.
 const TAKEOVERS_MAX: usize = 10;
-/// Distinct limits of one shard. Checks under further ones commit first.
-const LIMITS_MAX: usize = 256;
+/// Distinct limits of one shard, and of one tenant on it. Checks under further ones commit first.
+const LIMITS_MAX: usize = 1_024;
+const LIMITS_PER_TENANT_MAX: usize = 256;
 
 /// Keyed by tenant and limit parameters, regardless of the rules version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,11 +58,15 @@ impl CoveredLimits {
     /// Starts or extends the coverage of `spec`, if it needs that and is within the bounds.
     pub(crate) fn cover(&mut self, spec: &LimitSpec, at: Stamp) {
         let Some(spec) = unversioned(spec) else { return };
-        if self.0.len() < LIMITS_MAX || self.0.contains_key(&spec) {
-            let coverage = self.0.entry(Arc::new(spec)).or_default();
+        let until = at.after(COVERED_FOR);
+        if let Some(coverage) = self.0.get_mut(&spec) {
             if coverage.takeovers.len() < TAKEOVERS_MAX && at >= coverage.paused_until {
-                coverage.until = at.after(COVERED_FOR);
+                coverage.until = until;
             }
+        } else if self.0.len() < LIMITS_MAX
+            && self.0.keys().filter(|other| other.tenant == spec.tenant).count() < LIMITS_PER_TENANT_MAX
+        {
+            self.0.insert(Arc::new(spec), Coverage { until, ..Coverage::default() });
         }
     }
 

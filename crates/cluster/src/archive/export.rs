@@ -104,7 +104,7 @@ async fn begin(backups: &Backups, group: GroupId) -> Result<u64, AttemptError> {
         return Err(AttemptError::Overloaded);
     }
     // An archive holds no standing lease, so usage that was admitted from memory must be committed first.
-    backups.context.leaders.close_standing_lease(group).await;
+    backups.context.leaders.pause_standing_lease(group).await;
     let runner = backups.context.runner.clone();
     let taken = spawn_blocking(move || runner.snapshot(group)).await;
     let (applied, state) = taken.ok().flatten().ok_or(AttemptError::NotLeader)?;

@@ -33,6 +33,8 @@ use crate::router::local_groups::{APPLY_TIMEOUT, LocalGroups};
 const SUSPENDED_POLL: Duration = Duration::from_millis(20);
 /// A handover waits this long for the last usage to commit. Then the successor treats it as a crash.
 const CLOSE_MAX: Duration = Duration::from_millis(500);
+/// Long enough for a backup's thread to take its view of the shard.
+const BACKUP_PAUSE: Nanos = Nanos::from_millis(50);
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 
 /// Usage is flushed this long before the node's heartbeats, which those entries then replace.
@@ -272,11 +274,20 @@ impl Leaders {
 
     /// Commits a shard's usage and closes its standing lease, so that handing it over costs its counters nothing.
     pub(crate) async fn close_standing_lease(&self, group: GroupId) {
+        self.await_closed(group, Leader::close).await;
+    }
+
+    /// The same for a backup, after which the leader soon answers from memory again.
+    pub(crate) async fn pause_standing_lease(&self, group: GroupId) {
+        self.await_closed(group, |leader, replica| leader.close_for(replica, BACKUP_PAUSE)).await;
+    }
+
+    async fn await_closed(&self, group: GroupId, close: fn(&mut Leader<ReplySender>, Replica<'_>) -> bool) {
         let Some(led) = group.shard().and_then(|shard| self.shards.read().get(&shard).cloned()) else {
             return;
         };
         let closing = async {
-            while self.with_serving_leader(&led, Leader::close) == Some(false) {
+            while self.with_serving_leader(&led, close) == Some(false) {
                 led.work.notify_one();
                 sleep(CLOSE_POLL).await;
             }

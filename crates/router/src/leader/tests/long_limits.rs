@@ -332,3 +332,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_domain_with_many_limits_leaves_write_behind_to_the_others() {
+    let mut group = LeaderAndShard::with_lease_covering(&daily_quota(3_000));
+    for n in 3_001..3_300 {
+        group.check_from_memory(&daily_quota(n), n, 1);
+    }
+    group.commit();
+    let of_other_domain = LimitSpec { tenant: TenantId(2), ..daily_quota(3_000) };
+    group.extend_lease_to(&of_other_domain);
+    assert!(group.check_from_memory(&of_other_domain, 1, 1));
+    assert!(!group.check_from_memory(&daily_quota(3_299), 2, 1));
+}
