@@ -91,9 +91,10 @@ impl ResponseOptions {
     }
 }
 
-/// Whether the counter is unavailable and its file sets no `on_unavailable`, so that the proxy must decide.
+/// Whether an enforced counter is unavailable and its file sets no `on_unavailable`, so that the proxy must decide.
 fn is_undecided(limit: &RuleAnswer) -> bool {
     limit.outcome == Outcome::Unavailable
+        && !limit.rule.shadow
         && limit.rule.ratelimit().is_some_and(|settings| !settings.declares_failure_mode())
 }
 

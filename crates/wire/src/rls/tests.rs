@@ -243,3 +243,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn an_unavailable_limit_of_a_ratelimit_file_fails_the_call_unless_it_is_in_shadow_mode() {
+    for shadow in [false, true] {
+        let file = format!(
+            "{{ domain: api, descriptors: [{{ key: ip, shadow_mode: {shadow}, rate_limit: {{ unit: day }} }}] }}"
+        );
+        let secret = leasehold_limit::KeySecret::new([1; 16]);
+        let domain = leasehold_limit::rules::parse("api.yaml", &file, &secret).unwrap();
+        let unavailable = rule_answer(Rule::clone(&domain.rules[0]), Outcome::Unavailable);
+        let response = ResponseOptions::default()
+            .response(&message(vec![ip_descriptor()]), &answer(vec![vec![unavailable]]));
+        assert_eq!(response.map(|response| response.overall_code()), shadow.then_some(Code::Ok));
+    }
+}
