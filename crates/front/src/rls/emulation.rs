@@ -4,7 +4,7 @@
 
 mod metrics;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::response::IntoResponse;
@@ -47,7 +47,15 @@ pub struct Emulation {
 struct Shared {
     backend: Backend,
     options: ResponseOptions,
-    metrics: Metrics,
+    near_limit_ratio: f32,
+    /// Counted only once there is a page that shows them.
+    metrics: OnceLock<Metrics>,
+}
+
+impl Shared {
+    fn start_metrics(&self) -> &Metrics {
+        self.metrics.get_or_init(|| Metrics::new(self.near_limit_ratio))
+    }
 }
 
 impl Backend {
@@ -71,8 +79,8 @@ impl Backend {
     /// Usage beyond `near_limit_ratio` of a limit counts in the `near_limit` metric.
     #[must_use]
     pub fn emulate(self, options: ResponseOptions, near_limit_ratio: f32) -> Emulation {
-        let (routes, metrics) = ((self.routes)(), Metrics::new(near_limit_ratio));
-        Emulation { routes, shared: Arc::new(Shared { backend: self, options, metrics }) }
+        let (routes, metrics) = ((self.routes)(), OnceLock::new());
+        Emulation { routes, shared: Arc::new(Shared { backend: self, options, near_limit_ratio, metrics }) }
     }
 }
 
@@ -87,12 +95,13 @@ impl Emulation {
     #[must_use]
     pub fn prometheus(&self, path: String) -> impl Handler + use<> {
         let shared = Arc::clone(&self.shared);
+        shared.start_metrics();
         Router::<()>::new().fallback(move |uri: Uri| {
             let shared = (uri.path() == path).then(|| Arc::clone(&shared));
             async move {
                 let page = run_blocking(&shared.ok_or(StatusCode::NOT_FOUND)?, |shared| {
                     let Backend { rules, own_metrics, .. } = &shared.backend;
-                    shared.metrics.render(&rules()) + &metrics::to_prometheus_text(&own_metrics())
+                    shared.start_metrics().render(&rules()) + &metrics::to_prometheus_text(&own_metrics())
                 })
                 .await;
                 Ok::<_, StatusCode>(([(CONTENT_TYPE, "text/plain; version=0.0.4")], page))
@@ -125,7 +134,7 @@ impl Emulation {
         let response = self.routes.answer(request).await;
         if is_rls {
             let error = tonic::Status::from_header_map(response.headers()).map(|status| status.code());
-            self.shared.metrics.record_call(started.elapsed(), error);
+            self.shared.metrics.get().inspect(|metrics| metrics.record_call(started.elapsed(), error));
         }
         response
     }
@@ -173,7 +182,7 @@ pub(crate) fn respond(
     let response = match extensions.get::<Arc<Shared>>() {
         Some(shared) => {
             log_descriptors(message, answer);
-            shared.metrics.record_hits(message, request, answer);
+            shared.metrics.get().inspect(|metrics| metrics.record_hits(message, request, answer));
             shared.options.response(message, answer)
         }
         None => ResponseOptions::default().response(message, answer),
