@@ -19,8 +19,6 @@ pub struct BatchOrder {
     counters: Mutex<BTreeMap<u64, Counter>>,
     /// When all checks stop waiting, if they share a deadline.
     pub(crate) waits_end: OnceLock<Instant>,
-    /// Whether the first check had any time. If so, a later one that has none is overdue, and its caller still waits.
-    pub(crate) had_budget: OnceLock<bool>,
 }
 
 /// What a check asks of one counter.

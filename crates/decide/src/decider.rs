@@ -35,7 +35,7 @@ pub trait Decider: Send + Sync + 'static {
             if !options.caller_limits.is_empty() {
                 return Err(only_plain_checks_error());
             }
-            self.check(request, options.budget).await
+            self.check(request, options.budget_left()).await
         }
     }
 

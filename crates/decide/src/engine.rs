@@ -218,9 +218,6 @@ impl<A: Authority, H: Host> Engine<A, H> {
         request: &'a Request<'a>,
         mut options: CheckOptions<'a>,
     ) -> Result<Answer, CheckError> {
-        if let Some(order) = options.order {
-            order.had_budget.get_or_init(|| options.budget != Some(Duration::ZERO));
-        }
         // An authority that never waits decides in order anyway.
         let turn = match options.order.filter(|_| self.authority.patience().is_some()) {
             Some(order) => Box::pin(self.await_turn(order, request, &mut options)).await,

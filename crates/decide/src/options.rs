@@ -21,8 +21,7 @@ pub struct CheckOptions<'a> {
     /// Present for a reservation, and different for each.
     pub(crate) reservation_nonce: Option<u64>,
     pub(crate) order: Option<&'a BatchOrder>,
-    /// For its turn in that order. Without a budget, this comes off the server's timeout.
-    pub(crate) waited_ms: u32,
+    waited_micros: u32,
 }
 
 /// What the cost of one descriptor of an Envoy request stands for.
@@ -120,6 +119,23 @@ impl<'a> CheckOptions<'a> {
     #[must_use]
     pub const fn in_order(self, order: &'a BatchOrder) -> Self {
         Self { order: Some(order), ..self }
+    }
+
+    /// For a check that begins `time` later in its caller's timeout, or else the server's. Unlike a smaller budget, this keeps
+    /// the whole margin before that timeout.
+    #[must_use]
+    pub fn after_waiting(self, time: Duration) -> Self {
+        let micros = self.waited().saturating_add(time).as_micros();
+        Self { waited_micros: u32::try_from(micros).unwrap_or(u32::MAX), ..self }
+    }
+
+    pub(crate) fn waited(&self) -> Duration {
+        Duration::from_micros(self.waited_micros.into())
+    }
+
+    /// The time until the caller's deadline.
+    pub(crate) fn budget_left(&self) -> Option<Duration> {
+        self.budget.map(|budget| budget.saturating_sub(self.waited()))
     }
 
     pub(crate) fn hits(&self, descriptor: usize) -> Option<Hits> {

@@ -75,7 +75,7 @@ impl<D: Decider> RlsService<D> {
         &self,
         call: &Call,
         extensions: &Extensions,
-        mut budget: Option<Duration>,
+        budget: Option<Duration>,
     ) -> Result<RateLimitResponse, CheckError> {
         let mut request = validated_request(call)?;
         may_use_domain(extensions, request.domain)?;
@@ -86,13 +86,14 @@ impl<D: Decider> RlsService<D> {
         let hits: SmallVec<[_; 16]> = sent.iter().map(hits).collect();
         // envoyproxy/ratelimit's option to charge no other limit of a request that exceeds one.
         let spares_other_limits = emulation::stops_increment_when_over_limit(extensions);
+        let mut options = timeout::for_proxy(budget);
         if sent.len() > 1 && spares_other_limits {
             let started = Instant::now();
             Box::pin(self.spare_other_limits(&mut request, &hits, budget.map(|budget| budget / 2))).await;
-            budget = budget.map(|budget| budget.saturating_sub(started.elapsed()));
+            options = options.after_waiting(started.elapsed());
         }
         // Sparing other limits relies on exact remaining counts, so it turns leases off.
-        let options = timeout::for_proxy(budget)
+        let options = options
             .with_hits(&hits)
             .exact_counts(spares_other_limits)
             .may_reset(self.allows_reset && may_reset(extensions));

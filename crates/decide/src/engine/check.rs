@@ -73,7 +73,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let planner = self.planner(&active, request, &options, timing);
         let mut plan = planner.plan()?;
         let down = self.keys_with_owner_down(&planner, &plan, timing.deadline);
-        if !down.is_empty() || !self.try_decide_locally(&mut plan, request, timing) {
+        if !down.is_empty() || !self.try_decide_locally(&mut plan, request, &options) {
             return Ok(CheckProgress::Waiting(Box::pin(async move {
                 let planner = self.planner(&active, request, &options, timing);
                 let status = match planner.plan_on_local_copies(&plan).map(Box::new) {
@@ -125,23 +125,19 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let halfway = timing.started + timing.deadline.left(timing.started).min(TURN_TIMEOUT_MAX) / 2;
         let until = options.budget.map_or(halfway, |_| *order.waits_end.get_or_init(|| halfway));
         let _ = timeout_at(until, turn.wait()).await;
-        let waited = timing.started.elapsed();
-        options.budget = options.budget.map(|budget| budget.saturating_sub(waited));
-        options.waited_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
+        *options = options.after_waiting(timing.started.elapsed());
         Some(turn)
     }
 
     pub(super) fn timing(&self, options: &CheckOptions<'_>) -> Timing {
-        let started = Instant::now();
+        let (started, waited) = (Instant::now(), options.waited());
         let timeout = match self.authority.patience() {
             // This authority never waits, so only a deadline that has already passed matters.
-            None => options.budget.filter(Duration::is_zero),
-            Some(patience) => {
-                let own = patience.saturating_sub(Duration::from_millis(options.waited_ms.into()));
-                Some(options.budget.map_or(own, decision_budget))
-            }
+            None => options.budget_left().filter(Duration::is_zero),
+            Some(patience) => Some(options.budget.map_or(patience, decision_budget).saturating_sub(waited)),
         };
-        let shaper_delay_max = options.proxy_timeout.map(decision_budget);
+        let shaper_delay_max =
+            options.proxy_timeout.map(|timeout| decision_budget(timeout).saturating_sub(waited));
         let wait_bound =
             shaper_delay_max.map(|timeout| self.delayed.wait_bound(timeout, options.delayed_answers_max));
         Timing { started, deadline: Deadline::within(started, timeout), shaper_delay_max, wait_bound }
@@ -167,13 +163,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     /// Whether the plan needs no counter, or the authority has decided it without waiting.
-    fn try_decide_locally(&self, plan: &mut Plan, request: &Request<'_>, timing: Timing) -> bool {
+    fn try_decide_locally(&self, plan: &mut Plan, request: &Request<'_>, options: &CheckOptions<'_>) -> bool {
         if plan.demands().is_empty() {
             return true;
         }
-        // A check without any time gets its failure mode.
-        let is_late = timing.deadline.0.is_some_and(|deadline| deadline <= timing.started);
-        if is_late
+        // A check whose caller has no time left gets its failure mode.
+        if options.budget_left() == Some(Duration::ZERO)
             || request.request_id.is_some()
             || plan.only_peeks()
             || plan.has_holds()

@@ -113,8 +113,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         deadline: Deadline,
     ) -> bool {
         let (now, options) = (Instant::now(), planner.options);
-        let has_given_up = options.budget == Some(Duration::ZERO)
-            && options.order.is_none_or(|order| order.had_budget.get() != Some(&true));
+        let has_given_up = options.budget == Some(Duration::ZERO);
         let passes = deadline.left(now).is_zero()
             && !has_given_up
             && options.report_or_refund.is_none()

@@ -166,7 +166,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         matches.retain(|matched| matched.key.is_some());
         let demands = matches.iter().filter_map(|matched| {
             let (rule, key) = (&matched.rule, key_in_rule_scope(region, &matched.rule, matched.key?));
-            let counted = matched.unblocked().unwrap_or_else(|| matched.clone());
+            let counted = sent.unblocked(matched).unwrap_or_else(|| matched.clone());
             let (key, limit) = copy_or_share(region, &counted, key, CopyChoice::LocalUnlessSingleOwner)
                 .unwrap_or_else(|| (key, Limit::clone(counted.owner())));
             // The counter may be stored under another limit: this one is `fixed` (blocked or unlimited), or callers

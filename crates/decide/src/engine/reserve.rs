@@ -91,12 +91,12 @@ struct Attempt {
 impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
     /// Tries once, and again after [`RELEASE_WAIT`] if middleware lacks nothing but a slot.
     async fn decide(&self) -> Result<Attempt, CheckError> {
-        let (started, mut options) = (Instant::now(), self.options);
+        let (started, options) = (Instant::now(), self.options);
         let first = self.attempt(options).await?;
         let lacks_slot = first.answer.verdict == Verdict::OverLimit
             && first.answer.violated().all(|one| one.rule.is_concurrency());
         let elapsed_at_retry = started.elapsed() + RELEASE_WAIT;
-        let timeout = options.budget.or_else(|| self.engine.authority.patience());
+        let timeout = options.budget_left().or_else(|| self.engine.authority.patience());
         let tries_again = lacks_slot
             && options.reserves_only_slots
             && self.request.request_id.is_none()
@@ -105,8 +105,9 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
             return Ok(first);
         }
         sleep(RELEASE_WAIT).await;
-        options.budget = options.budget.map(|budget| budget - elapsed_at_retry);
-        let Ok(second) = self.attempt(options).await else { return Ok(first) };
+        let Ok(second) = self.attempt(options.after_waiting(elapsed_at_retry)).await else {
+            return Ok(first);
+        };
         if second.answer.matched().any(|one| one.degraded() && !one.rule.shadow) {
             self.cancel_if_late(&second);
             return Ok(first);

@@ -28,8 +28,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             result => return result,
         }
         for rules in self.host.replaced() {
-            let mut options = options;
-            options.budget = options.budget.map(|budget| budget.saturating_sub(started.elapsed()));
+            let options = options.after_waiting(started.elapsed());
             let plan = self.planner(&rules, request, &options, self.timing(&options)).plan();
             if self.host.is_offline(&rules.book) || !plan.is_ok_and(|plan| plan.charges_owners()) {
                 continue;

@@ -148,7 +148,7 @@ impl Planner<'_> {
             matches = overridden(self.book, domain, descriptor, limit, matches);
             matches.extend(blocks);
         }
-        if self.options.reports_or_refunds() {
+        if self.options.report_or_refund.is_some() || self.options.hits(index) == Some(Hits::Negative) {
             matches.retain(|matched| !matched.rule.is_concurrency());
         }
         if let Some(name) = self.options.rule {

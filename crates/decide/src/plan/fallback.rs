@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use leasehold_limit::check::{Outcome, Request, RuleAnswer, Source};
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::RuleBook;
-use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
+use leasehold_limit::{Decision, RetryAfter, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Acquire, LimitSpec};
 
@@ -34,10 +34,10 @@ impl Plan {
         self.part_of = Some(whole.as_preview().digest(&whole.limits));
     }
 
-    /// A proposal of only its usage reports, if it has any.
+    /// A proposal of only its usage reports and refunds, if it has any.
     pub(crate) fn reports(&self) -> Option<Proposal> {
         let mut reports = self.records_usage().then(|| self.clone())?;
-        reports.demands.retain(|demand| demand.operation(&self.limits) == Operation::Report);
+        reports.demands.retain(|demand| demand.operation(&self.limits).is_report_or_refund());
         (!reports.demands.is_empty()).then(|| reports.take_proposal(None))
     }
 

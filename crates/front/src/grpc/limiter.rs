@@ -9,20 +9,20 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::request::Parts;
 use hyper::body::Body;
-use leasehold_decide::{BatchOrder, CheckOptions, Usage};
+use leasehold_decide::{CheckOptions, Usage};
 use leasehold_limit::RetryAfter;
 use leasehold_limit::check::{Answer, Descriptor, Request, Verdict};
 use leasehold_wire::check::{attributes, descriptor, peek_descriptor, usage_descriptor};
 use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::proto::leasehold::v1::limiter_server::{Limiter, LimiterServer};
 use leasehold_wire::{Message as _, status};
-use tokio::time::Instant;
 use tonic::{Code, Extensions, Response, Status};
 
 use super::metadata::{budget, wants_denials_as_errors};
 use super::{check_status, unary};
 use crate::access::caller::{may_reset, may_use_domain};
 use crate::http::RESET_DISABLED_MESSAGE;
+use crate::request::batch::Batch;
 use crate::request::timeout::reset_within;
 use crate::{CheckError, Decider, ResetTarget, bounds, is_unknown_domain};
 
@@ -176,12 +176,9 @@ impl<D: Decider> LimiterService<D> {
         bounds::at_most("checks", checks.len(), bounds::BATCH_MAX, "checks")
             .map_err(|error| check_status(&error))?;
         let denials_as_errors = wants_denials_as_errors(headers);
-        let deadline = budget(headers).and_then(|budget| Instant::now().checked_add(budget));
-        let order = &BatchOrder::default();
+        let batch = &Batch::start(budget(headers));
         let items = checks.iter().map(|check| async move {
-            let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            self.check_one(check, extensions, CheckOptions::within(left).in_order(order), denials_as_errors)
-                .await
+            self.check_one(check, extensions, batch.item(CheckOptions::within), denials_as_errors).await
         });
         let count_matched_limits = |decided: &Result<v1::CheckResponse, Status>| {
             decided.as_ref().map_or(0, |response| response.matched.len())

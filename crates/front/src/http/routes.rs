@@ -13,9 +13,8 @@ use axum::routing::{MethodFilter, any, get, on};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri};
-use leasehold_decide::{BatchOrder, CheckOptions};
+use leasehold_decide::CheckOptions;
 use serde::Serialize;
-use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::answer::{self, DecisionBody};
@@ -27,6 +26,7 @@ use super::problem::Problem;
 use super::request::{self, Body, Check, Mode, Reset};
 use super::{body, quotas, ratelimit, refuse_cross_site, usage};
 use crate::access::caller::may_use_domain;
+use crate::request::batch::Batch;
 use crate::request::timeout::reset_within;
 use crate::{CheckError, Decider, Readiness, ResetTarget, bounds, is_unknown_domain};
 
@@ -155,12 +155,8 @@ async fn batch<D: Decider>(
     checks: Vec<Result<Check<'_>, CheckError>>,
     budget: Option<Duration>,
 ) -> Response {
-    let deadline = budget.map(|budget| Instant::now() + budget);
-    let order = &BatchOrder::default();
-    let items = checks.into_iter().map(|check| async move {
-        let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        item(api, extensions, check, left, order).await
-    });
+    let batch = &Batch::start(budget);
+    let items = checks.into_iter().map(|check| item(api, extensions, check, batch));
     let batch_full_error =
         || Item::Refused(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, bounds::BATCH_FULL_MESSAGE));
     let results = crate::request::batch::decide(items, Item::count_matched_limits, batch_full_error).await;
@@ -172,12 +168,11 @@ async fn item<D: Decider>(
     api: &JsonApi<D>,
     extensions: &Extensions,
     check: Result<Check<'_>, CheckError>,
-    budget: Option<Duration>,
-    order: &BatchOrder,
+    batch: &Batch,
 ) -> Item {
     let decided = async {
         let check = check?;
-        Decided::of(api, extensions, &check, check.options(budget).in_order(order)).await
+        Decided::of(api, extensions, &check, batch.item(|budget| check.options(budget))).await
     };
     decided.await.map_or_else(|error| Item::Refused(error.into()), Item::Decided)
 }

@@ -5,10 +5,13 @@
 
 use std::future::Future;
 use std::task::Poll;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use leasehold_decide::{BatchOrder, CheckOptions};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::bounds::BATCH_RESPONSE_LIMITS_MAX;
 
@@ -25,6 +28,29 @@ const RESERVED_PERMITS: usize = TOTAL_IN_FLIGHT_MAX / 4;
 const FIRST_FEW: usize = 32;
 
 static PERMITS: Semaphore = Semaphore::const_new(TOTAL_IN_FLIGHT_MAX);
+
+/// What the items of one batch share.
+pub(crate) struct Batch {
+    budget: Option<Duration>,
+    started: Instant,
+    order: BatchOrder,
+}
+
+impl Batch {
+    /// `budget` is the caller's timeout for all items.
+    pub(crate) fn start(budget: Option<Duration>) -> Self {
+        Self { budget, started: Instant::now(), order: BatchOrder::default() }
+    }
+
+    /// The options of an item that begins now, given its own `within` a budget.
+    pub(crate) fn item<'a>(
+        &'a self,
+        within: impl FnOnce(Option<Duration>) -> CheckOptions<'a>,
+    ) -> CheckOptions<'a> {
+        let waited = self.budget.map_or(Duration::ZERO, |_| self.started.elapsed());
+        within(self.budget).after_waiting(waited).in_order(&self.order)
+    }
+}
 
 /// Decides items until all results sum to [`BATCH_RESPONSE_LIMITS_MAX`] matched limits. Items in flight then still finish,
 /// and each remaining item gets the result of `batch_full_error`.

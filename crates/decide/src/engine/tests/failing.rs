@@ -118,3 +118,15 @@ async fn the_wait_for_earlier_items_of_a_batch_counts_towards_the_servers_timeou
     assert!(answers.0.unwrap().degraded && answers.1.unwrap().degraded);
     assert_eq!(started.elapsed(), TIMEOUT);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_items_of_a_batch_keep_the_margin_before_their_callers_timeout() {
+    let engine =
+        engine_with_authority(Failing(ProposeError::Unreachable), &ten_a_day_overall_and_per_user("allow"));
+    let (order, request) = (crate::BatchOrder::default(), request_with_cost(&[("user", "u")], 1));
+    let (started, options) = (Instant::now(), CheckOptions::within(Some(Duration::from_millis(20))));
+    let item = || engine.check_with(&request, options.in_order(&order));
+    let answers = tokio::join!(item(), item());
+    assert!(answers.0.unwrap().degraded && answers.1.unwrap().degraded);
+    assert_eq!(started.elapsed().as_millis(), 11);
+}

@@ -209,3 +209,13 @@ async fn one_keys_flood_leaves_room_to_hold_the_answers_of_others() {
     let verdicts = tokio::join!(biased; flood(), flood(), flood(), flood(), flood(), other(), other());
     assert_eq!(verdicts, (true, true, true, true, false, true, true));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refund_does_not_exempt_the_other_descriptors_from_concurrency_rules() {
+    let engine = engine(&format!("{POST_PAID_RULES}  - {{ name: slots, per: [team], concurrency: 1 }}"));
+    let reserved = engine.reserve(&request_with_cost(&[("team", "u")], 1), CheckOptions::default()).await;
+    assert!(reserved.unwrap().reservation.is_some());
+    let refund = ("user", 1, Hits::Negative);
+    assert!(!envoy(&engine, &[refund, ("team", 1, Hits::OfRequest)]).await.is_allowed());
+    assert!(envoy(&engine, &[refund, ("team", 1, Hits::Negative)]).await.is_allowed());
+}

@@ -384,3 +384,21 @@ async fn usage_for_a_dead_shard_leaves_the_other_limits_of_its_call_exact() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refund_beside_a_check_is_sent_to_a_shard_whose_breaker_is_open() {
+    let rules = "domain: d\nlimits:
+  - { name: user, per: [user], limit: 3/day, post_paid: true }
+  - { name: ip, per: [ip], limit: 5/day }";
+    let engine = engine_with_authority(Cluster::new(), rules);
+    assert_eq!(admitted(&engine, USER, 2).await, 2);
+    open_breaker(&engine).await;
+    set_down_by_rate(&engine, &[]);
+    let descriptors = [USER, IP].into_iter().flat_map(|sent| request_with_cost(sent, 1).descriptors);
+    let request = Request { domain: "d", descriptors: descriptors.collect(), request_id: None };
+    let hits = [crate::Hits::Negative, crate::Hits::OfRequest];
+    let options = CheckOptions::within(Some(ENVOY_TIMEOUT)).with_hits(&hits);
+    assert!(engine.check_with(&request, options).await.unwrap().degraded);
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(remaining_per_rule(&peek(&engine, USER).await), [Some(2)]);
+}
