@@ -1,5 +1,6 @@
 //! Settlements end a lockout only if its refused request would have fitted with the true costs.
 
+use futures_util::future::join;
 use leasehold_decide::{Decider as _, Settlement};
 
 use crate::quotas::{everywhere, reserve, settle};
@@ -25,6 +26,26 @@ fn a_lockout_ends_if_a_reservation_that_caused_it_is_settled_for_less() {
                 assert_eq!(reserve(world, 1).await.is_none(), stays_locked);
             });
         }
+    }
+}
+
+#[test]
+fn a_lockout_ends_if_the_settlement_was_already_on_its_way() {
+    for (algorithm, refusing) in
+        ALGORITHMS.into_iter().flat_map(|algorithm| (0..6).map(move |process| (algorithm, process)))
+    {
+        everywhere(&[&format!("limit: 10/day, algorithm: {algorithm}, block_for: 1h")], async |world| {
+            let (open, _) = (reserve(world, 5).await.unwrap(), reserve(world, 5).await.unwrap());
+            pause(1_000).await;
+            let settlement = world.processes[0].settle(&open, Settlement::new(Some(0), &[]), None);
+            let (settled, _) =
+                join(settlement, world.send(refusing % world.processes.len(), &Call::check("a", 1))).await;
+            assert_eq!(settled, Ok(true));
+            pause(1_000).await;
+            for process in &world.processes {
+                assert!(!Call::check("a", 0).used(process).await[0].2, "{algorithm}, refused at {refusing}");
+            }
+        });
     }
 }
 

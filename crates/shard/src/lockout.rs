@@ -172,8 +172,10 @@ impl Shard {
         } else if before - after < shortfall {
             limit.refund(&mut state, at, before - after, began);
         } else {
-            self.export_unlock(key, at);
-            self.unlock(key);
+            if !self.is_own_lockout(key) {
+                self.export_unlock(key, at);
+            }
+            self.end_lockout(key, at);
             return false;
         }
         self.table.put(lockout_key(key), id, state);

@@ -18,6 +18,7 @@ mod export;
 mod guard;
 mod import;
 mod link;
+mod lockouts;
 mod refusals;
 mod reservation;
 mod reset;

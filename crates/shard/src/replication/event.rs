@@ -74,6 +74,8 @@ pub(super) enum Change {
         before: u64,
         after: u64,
     },
+    /// The lockout that the sender started has ended. That of another region goes on.
+    LockoutEnd,
     Claim {
         claim: Claim,
         /// The units that this announcement adds to the claim.
@@ -169,6 +171,7 @@ codec!(enum Change {
     8 => ResetCorrection { id, units, until },
     9 => ResetTotal { total },
     10 => LockoutCorrection { before, after },
+    11 => LockoutEnd {},
 });
 codec!(Charge { units, had_to_fit, unclaimed_units, since, refilled_after });
 codec!(Effect { key, spec, units, had_to_fit, uncredited_units, credited, fraction });
@@ -200,6 +203,7 @@ impl Change {
             | Self::ResetTotal { .. }
             | Self::Lockout { .. }
             | Self::LockoutCorrection { .. }
+            | Self::LockoutEnd
             | Self::Claim { .. }
             | Self::Reply { .. }
             | Self::Revoke { .. } => 0,
@@ -282,7 +286,7 @@ impl Event {
             | Change::Credit { units, .. }
             | Change::Rollback { units, .. } => units == 0 || limit.charge_expiry(units, self.at) <= now,
             // The end or correction of a lockout has the lockout's own limit, whose period is its length.
-            Change::Lockout { .. } | Change::LockoutCorrection { .. } => {
+            Change::Lockout { .. } | Change::LockoutCorrection { .. } | Change::LockoutEnd => {
                 now.since(self.at) >= limit.block_for().unwrap_or(limit.period())
             }
             Change::Reset { total, .. } | Change::ResetTotal { total } => total.until <= now,

@@ -206,7 +206,7 @@ impl Shard {
         self.export_if_locked(key, at, Change::Lockout { shortfall: 0 });
     }
 
-    fn export_if_locked(&mut self, key: Key, at: Stamp, change: Change) {
+    pub(super) fn export_if_locked(&mut self, key: Key, at: Stamp, change: Change) {
         if let Some(spec) = self.spec_if_replicated(lockout_key(key)) {
             self.export(key, &spec, at, change);
         }

@@ -58,6 +58,7 @@ impl Shard {
         };
         for event in frame.events.iter().skip(usize::try_from(repeated).unwrap_or(usize::MAX)) {
             self.replication.links[frame.from_region].received_count += 1;
+            self.correct_own_lockouts(event, at);
             if self.undo_peer_conversion(event, at) {
                 self.record_in_guard(frame.from_region, event);
             } else if event.has_expired(at) {
@@ -151,7 +152,10 @@ impl Shard {
                     limit.roll_back(state, at, units, charged_at, out);
                 })
             }
-            Change::Lockout { shortfall: 0 } => self.unlock(key),
+            // A lockout that began after the event rests on newer usage.
+            Change::Lockout { shortfall: 0 } if self.lockout_start(key) > Some(event.at) => {}
+            Change::LockoutEnd if self.lockout_origin(key) != Some(from) => {}
+            Change::Lockout { shortfall: 0 } | Change::LockoutEnd => self.end_lockout(key, at),
             &Change::Lockout { shortfall } => {
                 // Of concurrent lockouts, every region keeps the last.
                 let started = event.at.min(at);
@@ -159,6 +163,8 @@ impl Shard {
                     self.lock_out(key, spec, shortfall, started);
                 }
             }
+            // The origin has counted the charge or credit itself.
+            Change::LockoutCorrection { .. } if self.is_own_lockout(key) => {}
             &Change::LockoutCorrection { before, after } => {
                 self.correct_lockout(key, (before, after), &(..=event.at), at);
             }

@@ -165,6 +165,7 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
         event.change,
         Change::Lockout { .. }
             | Change::LockoutCorrection { .. }
+            | Change::LockoutEnd
             | Change::Reset { .. }
             | Change::ResetCorrection { .. }
             | Change::ResetTotal { .. }

@@ -144,7 +144,7 @@ impl Shard {
             && !self.was_reset_since(key, charged_at)
     }
 
-    fn was_reset_since(&self, key: Key, since: Stamp) -> bool {
+    pub(super) fn was_reset_since(&self, key: Key, since: Stamp) -> bool {
         self.replication.resets.get(&key).is_some_and(|resets| resets.total.at >= since)
     }
 

@@ -272,8 +272,8 @@ impl Shard {
             }
             unseen.net += event.change.net_units();
             unseen.has_reset |= matches!(event.change, Change::Reset { .. });
-            if let Change::Lockout { shortfall } = event.change {
-                unseen.has_lockout = shortfall > 0;
+            if matches!(event.change, Change::Lockout { .. } | Change::LockoutEnd) {
+                unseen.has_lockout = matches!(event.change, Change::Lockout { shortfall: 1.. });
             }
         }
         unseen

@@ -270,6 +270,7 @@ impl Streams {
                 // No tokens move. `Reply` copies a cached reply from the peer, and `Revoke` withdraws it after a rollback.
                 Change::Lockout { .. }
                 | Change::LockoutCorrection { .. }
+                | Change::LockoutEnd
                 | Change::Reply { .. }
                 | Change::Revoke { .. } => None,
             };

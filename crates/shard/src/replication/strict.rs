@@ -151,6 +151,7 @@ impl Shard {
             event.change,
             Change::Lockout { .. }
                 | Change::LockoutCorrection { .. }
+                | Change::LockoutEnd
                 | Change::Reply { .. }
                 | Change::Revoke { .. }
         );

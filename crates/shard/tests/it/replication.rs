@@ -2,6 +2,7 @@
 
 mod convergence;
 mod late_resets;
+mod lockouts;
 mod races;
 mod rollbacks;
 mod schedules;
@@ -97,9 +98,13 @@ impl Peers {
 
     /// Charges `tokens` under hold 8.
     fn reserve(&mut self, region: usize, tokens: u64) {
+        self.reserve_under(8, region, tokens);
+    }
+
+    fn reserve_under(&mut self, hold: u64, region: usize, tokens: u64) {
         let spec = self.spec(Operation::Check);
         let limits = vec![spec.clone(), spec.hold(Nanos::from_secs(3_600))];
-        let demands = [(KEY, 0, tokens), (hold_key(KEY, 8), 1, 1)].map(|(key, limit, cost)| Demand {
+        let demands = [(KEY, 0, tokens), (hold_key(KEY, hold), 1, 1)].map(|(key, limit, cost)| Demand {
             key,
             limit,
             ask: TokenRequest::exactly(cost),

@@ -1,0 +1,63 @@
+//! Corrects and ends lockouts across regions. A lockout's *origin* is the region whose refusal started it.
+//!
+//! A peer sends a correction only if it already has the lockout, so it sends none for a credit that crosses it. The origin
+//! therefore counts the peers' charges and credits themselves. Only it knows which of them its refusal had not seen.
+//!
+//! Invariant: a region counts either a peer's credit or the correction for it, never both.
+
+use leasehold_limit::State;
+use leasehold_model::{Key, Stamp};
+
+use super::event::{Change, Event};
+use crate::Shard;
+use crate::lockout::{lockable_keys, lockout_key};
+
+impl Shard {
+    /// Applies a peer's charge, rollback or settlement to the shortfall of the lockouts that started here. Every charge counts,
+    /// so that its credit returns no tokens that the refusal had not seen.
+    pub(super) fn correct_own_lockouts(
+        &mut self,
+        Event { key, spec, change, at: date, .. }: &Event,
+        at: Stamp,
+    ) {
+        let (before, after, charged_at) = if let Change::Charge { charge } = change {
+            (0, charge.units, *date)
+        } else if let Change::Rollback { units, charged_at }
+        | Change::Credit { units, reserved_at: Some(charged_at), .. } = *change
+            && !self.was_reset_since(*key, charged_at)
+        {
+            (units, 0, charged_at)
+        } else {
+            return;
+        };
+        for key in lockable_keys(*key) {
+            if self.is_own_lockout(key) {
+                let counted = ..spec.limit.charge_expiry(before.max(after), charged_at);
+                self.correct_lockout(key, (before, after), &counted, at);
+            }
+        }
+    }
+
+    /// Ends a lockout here, whatever its origin. A peer may get this region's own lockout after the event that ends it here,
+    /// so that one's end is sent behind it.
+    pub(crate) fn end_lockout(&mut self, key: Key, at: Stamp) {
+        self.export_if_locked(key, at, Change::LockoutEnd);
+        self.unlock(key);
+    }
+
+    pub(crate) fn is_own_lockout(&self, key: Key) -> bool {
+        self.lockout_origin(key) == Some(self.replication.own_region())
+    }
+
+    pub(super) fn lockout_start(&self, key: Key) -> Option<Stamp> {
+        let lockout = self.table.get(lockout_key(key))?;
+        let State::Log(log) = lockout.state.get() else { return None };
+        log.entries().back().map(|&(began, _)| began)
+    }
+
+    /// A lockout keeps the region of the copy that refused.
+    pub(super) fn lockout_origin(&self, key: Key) -> Option<usize> {
+        let lockout = self.table.get(lockout_key(key))?;
+        Some(self.limits.get(lockout.limit).spec.limit.region_copy()?.region().into())
+    }
+}
