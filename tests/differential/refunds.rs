@@ -52,3 +52,22 @@ fn a_refund_does_not_overtake_its_report_in_an_outage() {
         expect(remaining == [99], (remaining, process, has_ids))
     });
 }
+
+#[test]
+fn a_refund_of_one_rule_goes_to_the_region_that_refused_its_check() {
+    let others = ["limit: 1000/day, lease: never, shard_with: r0", "concurrency: 5, on_unavailable: deny"];
+    for (other, process) in others.into_iter().flat_map(|other| (0..6).map(move |process| (other, process))) {
+        simulate(async {
+            let world = World::new(3, 1, &rules(&["limit: 100/day, algorithm: fixed_window", other]));
+            assert!(world.send(process, &Call::check("a", 90)).await.is_allowed());
+            pause(1_000).await;
+            let check = Call { id: Some(1), ..Call::check("a", 20) };
+            assert!(!world.send(process, &check).await.is_allowed());
+
+            world.send(process, &Call { usage: Some((Usage::Refund, Some("r0"))), ..check }).await;
+
+            assert!(!world.send(process, &Call::check("a", 20)).await.is_allowed(), "{other} at {process}");
+            assert_eq!(world.remaining("a").await, [10], "{other} at {process}");
+        });
+    }
+}

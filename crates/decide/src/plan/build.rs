@@ -98,15 +98,20 @@ impl Planner<'_> {
                     .flatten()
                     .any(|one| one.rule.consistency(&one.limit) == Some(Consistency::Strict))
         };
+        // A refund goes where its check went, because it is void if that was refused.
+        let is_refund = self.options.report_or_refund == Some(Usage::Refund);
+        let deciding = matches.iter().enumerate().flat_map(|(descriptor, matches)| {
+            matches.iter().filter(move |one| is_refund || self.applies(&one.rule, descriptor))
+        });
         let goes_home = self.request.request_id.is_some()
-            && (id_needs_home_region(self.region, matches.iter().flatten()) || is_strict_reservation());
+            && (id_needs_home_region(self.region, deciding) || is_strict_reservation());
         let copy_choice = if goes_home { CopyChoice::Home } else { copy_choice };
         let mut plan = Plan { rules_version: self.book.version, ..Plan::default() };
         plan.descriptors.reserve_exact(descriptors.len());
         let mut counters = 0;
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
             let mut answers = Vec::with_capacity(matches.len());
-            for matched in matches {
+            for matched in matches.into_iter().filter(|matched| self.applies(&matched.rule, descriptor)) {
                 let is_concurrency = matched.rule.is_concurrency();
                 // A reservation's nonce keeps its holds apart from those of other reservations.
                 let nonce = self
@@ -148,13 +153,14 @@ impl Planner<'_> {
             matches = overridden(self.book, domain, descriptor, limit, matches);
             matches.extend(blocks);
         }
-        if self.options.report_or_refund.is_some() || self.options.hits(index) == Some(Hits::Negative) {
-            matches.retain(|matched| !matched.rule.is_concurrency());
-        }
-        if let Some(name) = self.options.rule {
-            matches.retain(|matched| *matched.rule.name == *name);
-        }
         matches
+    }
+
+    /// A report or refund leaves out concurrency rules, and all others if it names one.
+    fn applies(&self, rule: &Rule, descriptor: usize) -> bool {
+        let records =
+            self.options.report_or_refund.is_some() || self.options.hits(descriptor) == Some(Hits::Negative);
+        !(records && rule.is_concurrency()) && self.options.rule.is_none_or(|name| *rule.name == *name)
     }
 
     /// The answer of a match so far. Adds its demand, if it needs one.

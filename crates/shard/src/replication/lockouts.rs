@@ -13,26 +13,39 @@ use crate::Shard;
 use crate::lockout::{lockable_keys, lockout_key};
 
 impl Shard {
-    /// Applies a peer's charge, rollback or settlement to the shortfall of the lockouts that started here. Every charge counts,
+    /// Applies a peer's charge or credit to the shortfall of the lockouts that started here. Every charge counts,
     /// so that its credit returns no tokens that the refusal had not seen.
     pub(super) fn correct_own_lockouts(
         &mut self,
         Event { key, spec, change, at: date, .. }: &Event,
         at: Stamp,
     ) {
-        let (before, after, charged_at) = if let Change::Charge { charge } = change {
-            (0, charge.units, *date)
-        } else if let Change::Rollback { units, charged_at }
-        | Change::Credit { units, reserved_at: Some(charged_at), .. } = *change
-            && !self.was_reset_since(*key, charged_at)
-        {
-            (units, 0, charged_at)
-        } else {
-            return;
+        let (before, after, charged_at, applies_from) = match *change {
+            Change::Charge { charge } => (0, charge.units, *date, Stamp::ZERO),
+            Change::Rollback { units, charged_at }
+            | Change::Credit { units, reserved_at: Some(charged_at), .. } => {
+                (units, 0, charged_at, Stamp::ZERO)
+            }
+            // A refund ends no lockout, but would have prevented one that began after it.
+            Change::Credit { units, reserved_at: None, made_after } => {
+                (units, 0, *date, date.after(made_after))
+            }
+            Change::Reset { .. }
+            | Change::ResetCorrection { .. }
+            | Change::ResetTotal { .. }
+            | Change::Lockout { .. }
+            | Change::LockoutCorrection { .. }
+            | Change::LockoutEnd
+            | Change::Claim { .. }
+            | Change::Reply { .. }
+            | Change::Revoke { .. } => return,
         };
+        if before > 0 && self.was_reset_since(*key, charged_at) {
+            return;
+        }
         for key in lockable_keys(*key) {
             if self.is_own_lockout(key) {
-                let counted = ..spec.limit.charge_expiry(before.max(after), charged_at);
+                let counted = applies_from..spec.limit.charge_expiry(before.max(after), charged_at);
                 self.correct_lockout(key, (before, after), &counted, at);
             }
         }

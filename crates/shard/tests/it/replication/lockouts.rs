@@ -282,3 +282,22 @@ fn a_late_unlock_spares_the_next_lockout() {
         peers.assert_locked_once_healed(true);
     });
 }
+
+#[test]
+fn a_refund_in_another_region_ends_only_a_lockout_that_began_after_it() {
+    for (refunded, is_before, stays) in [(4, true, false), (3, true, true), (4, false, true)] {
+        under_each_algorithm(|peers| {
+            peers.open(0, 10);
+            peers.heal();
+            if !is_before {
+                peers.lock(1, 4);
+            }
+            peers.enter(0);
+            peers.perform(0, Operation::Refund, refunded);
+            if is_before {
+                peers.lock(1, 4);
+            }
+            peers.assert_locked_once_healed(stays);
+        });
+    }
+}
