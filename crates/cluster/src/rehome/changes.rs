@@ -48,9 +48,10 @@ impl Change<'_> {
         self.now.spec.version > RulesVersion(0)
     }
 
-    /// When its reservation was made, if it is a hold that was closed.
+    /// When its reservation was made, if it is a hold that was closed, and has not merely expired.
     fn closed_hold(&self, at: Stamp) -> Option<Stamp> {
-        let is_closed = !self.is_counter() && self.now.spec.limit.n() == 1 && self.now.usage(at) == 0;
+        let is_hold = !self.is_counter() && self.now.spec.limit.n() == 1;
+        let is_closed = is_hold && self.now.usage(at) == 0 && self.usage_before(at) > 0;
         Some(self.before.filter(|_| is_closed)?.dated_charges(at).last()?.0)
     }
 
@@ -159,6 +160,16 @@ mod tests {
             (hold_key(COUNTER, 33), Operation::Settle { hold: 1, cost: 1 }, 1),
         ];
         assert_eq!(second_pass(&window, charges, &[2, 1]), (vec![], expected.to_vec()));
+    }
+
+    #[test]
+    fn a_hold_that_has_expired_was_not_settled() {
+        let mut hold = counter(&Algorithm::SlidingLog, 1, &[(1, 1)]);
+        std::sync::Arc::make_mut(&mut hold).spec.version = RulesVersion(0);
+        let before = target(&hold);
+        let now = Target::new(before.spec.clone());
+        let family = [Change { key: COUNTER, before: Some(&before), now: &now, is_unused: true }];
+        assert_eq!([3_600, 3_602].map(|at| settlements(&family, second(at)).len()), [1, 0]);
     }
 
     #[test]

@@ -66,12 +66,13 @@ impl Migration {
         self.shares.regions()
     }
 
-    /// Whether the counter is left over from an earlier time with the same home regions. The same homes give
+    /// Whether the counter is left over from a failed attempt, or an earlier time with the same home regions. Those give
     /// the same keys, so the migration would put it back into use.
     pub(super) fn is_stale_copy_at_new_key(&self, key: Key, spec: &LimitSpec) -> bool {
         is_share_or_copy(spec)
+            && self.is_replicated()
             && self.shares.holds(key)
-            && self.old_shares.as_ref().is_some_and(|old| old.is_replicated() && !old.holds(key))
+            && self.old_shares.as_ref().is_none_or(|old| !old.holds(key))
     }
 
     /// Whether no other node has changed the homes since.
@@ -150,4 +151,37 @@ impl Migration {
 /// Whether the counter is a region's share or copy of a global one.
 const fn is_share_or_copy(spec: &LimitSpec) -> bool {
     spec.limit.region_share().is_some() || spec.limit.region_copy().is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_limit::Algorithm;
+
+    use super::*;
+    use crate::rehome::usage::tests::counter;
+
+    #[test]
+    fn a_copy_at_a_new_key_is_left_from_a_failed_attempt_whatever_the_old_map() {
+        let divided = ShareMap::new(&[0, 0, 1, 1]).unwrap();
+        let (shares, other_homes) = (divided.clone().replicated(), ShareMap::new(&[0, 1, 2, 2]).unwrap());
+        let mut spec = counter(&Algorithm::SlidingLog, 5, &[]).spec.clone();
+        spec.limit = spec.limit.with_region_copy(RegionCopy::new(0, 2, Consistency::Eventual).unwrap());
+        for (old_shares, is_stale) in [
+            (None, true),
+            (Some(divided), true),
+            (Some(other_homes.replicated()), true),
+            (Some(shares.clone()), false),
+        ] {
+            let migration = Migration {
+                shards: Shards::new(4).unwrap(),
+                old_shares,
+                shares: shares.clone(),
+                moved: Vec::new(),
+                tenants_with_shares: BTreeSet::new(),
+                tenants_with_regional_rules: BTreeSet::new(),
+            };
+            let found = migration.is_stale_copy_at_new_key(shares.key(Key::MIN, 0), &spec);
+            assert_eq!(found, is_stale, "{migration:?}");
+        }
+    }
 }

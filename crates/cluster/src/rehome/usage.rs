@@ -9,6 +9,8 @@ use leasehold_shard::LimitSpec;
 
 /// The copy of a longer sliding log merges entries that are close in time.
 const EXACT_CHARGES_MAX: usize = 16;
+/// A crash charges at most one part in this many of a limit.
+const CRASH_CHARGE_DIVISOR: u64 = 10;
 
 /// Tokens with the time of their charge.
 pub(super) type Charges = Vec<(Stamp, u64)>;
@@ -87,8 +89,10 @@ impl Target {
     /// The charges that raise the new counter to its inherited usage, given a `peek` at it. `keeps_dates`: it can be
     /// charged in the past.
     pub(super) fn missing_charges(&self, peek: &Decision, keeps_dates: bool, at: Stamp) -> Charges {
+        let shown = self.spec.limit.cap().saturating_sub(peek.remaining);
         let missing = if peek.reset_after == Nanos::ZERO {
-            let source = self.charges(at).1.filter(|_| keeps_dates);
+            let has_limit = |source: &&Counter| source.spec.limit.has_same_parameters(&self.spec.limit);
+            let source = self.charges(at).1.filter(|_| keeps_dates).filter(has_limit);
             if let Some(charge) = source.and_then(Counter::as_one_charge) {
                 return vec![charge];
             }
@@ -96,6 +100,9 @@ impl Target {
         } else if let Some(leftover) = &self.leftover {
             // A peek does not show debt.
             self.usage(at).saturating_sub(sum(&leftover.charges(at)))
+        } else if keeps_dates && shown <= self.spec.limit.cap() / CRASH_CHARGE_DIVISOR {
+            // Every unused key of a shard shows the charge of its crashes.
+            self.usage(at).saturating_sub(shown)
         } else {
             // Another migration has written it.
             peek.remaining.saturating_sub(self.remaining(at))
@@ -126,21 +133,25 @@ impl Target {
     }
 
     /// The inherited charges, and their source if they have only one. Sources that are regional shares are summed. Any others
-    /// are copies of one counter, so only the most used one with the newest rules counts.
+    /// are copies of one counter, so only the most used one counts: that of a retired region has started again, under
+    /// the newest rules. Between shares and copies, the newer rules decide.
     fn charges(&self, at: Stamp) -> (Charges, Option<&Counter>) {
-        let (mut of_shares, mut whole) = ((RulesVersion::default(), 0_u64), Vec::new());
+        let (mut of_shares, mut whole_version) = ((RulesVersion::default(), 0_u64), RulesVersion::default());
+        let mut whole = Vec::new();
         for source in self.sources.iter().map(Arc::as_ref) {
             let (version, charges) = (source.spec.version, source.charges(at));
-            match source.spec.limit.region_share() {
-                Some(_) => of_shares = (of_shares.0.max(version), of_shares.1.saturating_add(sum(&charges))),
-                None => whole.push((version, charges, Some(source))),
+            if source.spec.limit.region_share().is_some() {
+                of_shares = (of_shares.0.max(version), of_shares.1.saturating_add(sum(&charges)));
+            } else {
+                whole_version = whole_version.max(version);
+                whole.push((charges, source));
             }
         }
-        whole.push((of_shares.0, vec![(at, of_shares.1)], None));
-        whole
-            .into_iter()
-            .max_by_key(|(version, charges, _)| (*version, sum(charges)))
-            .map_or((Vec::new(), None), |(_, charges, source)| (charges, source))
+        let most_used = whole.into_iter().max_by_key(|(charges, source)| (sum(charges), source.spec.version));
+        match most_used {
+            Some((charges, source)) if (whole_version, sum(&charges)) > of_shares => (charges, Some(source)),
+            Some(_) | None => (vec![(at, of_shares.1)], None),
+        }
     }
 }
 

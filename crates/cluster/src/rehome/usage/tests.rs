@@ -104,3 +104,26 @@ fn a_leftover_only_lags_if_it_has_the_oldest_charges() {
     let logs: [&[_]; 4] = [&[(1, 1)], &[(2, 2)], &[(0, 1)], &[(1, 2)]];
     assert_eq!(logs.map(|leftover| lags(Algorithm::SlidingLog, leftover)), [true, true, false, false]);
 }
+
+#[test]
+fn a_copy_that_was_recreated_empty_under_newer_rules_does_not_replace_the_others() {
+    let window = Algorithm::FixedWindow(Window::Epoch);
+    let mut recreated = Counter::clone(&counter(&window, 1_000, &[(5, 1)]));
+    recreated.spec.version = RulesVersion(2);
+    let mut target = target(&Arc::new(recreated));
+    target.sources.push(counter(&window, 1_000, &[(1, 900)]));
+    assert_eq!(target.usage(second(9)), 900);
+}
+
+#[test]
+fn the_charge_of_a_crash_on_the_new_shard_hides_no_usage() {
+    for (algorithm, used, at) in
+        [(Algorithm::FixedWindow(Window::Epoch), 1_300, 9), (Algorithm::SlidingCounter, 1_000, 5_400)]
+    {
+        let (source, at) = (counter(&algorithm, 1_000, &[(1, used)]), second(at));
+        let (limit, mut state) = (&source.spec.limit, source.spec.limit.fresh());
+        limit.charge(&mut state, at, 5);
+        let peek = limit.decide(&state, at, TokenRequest::PEEK);
+        assert_eq!(sum(&target(&source).missing_charges(&peek, true, at)), used - 5, "{algorithm:?}");
+    }
+}
