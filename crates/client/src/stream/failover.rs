@@ -4,6 +4,7 @@
 //! Invariant: the stream leaves its node only when the next one has completed a handshake. A pause of this process or of
 //! the whole cluster therefore moves nothing.
 
+use std::future::pending;
 use std::iter;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -83,14 +84,30 @@ pub(super) async fn find_better_node<'a>(
     let is_acceptable = |other: &Connection<'_>| other.node() != current && is_as_near(other);
     // An older node would stop sending notices on this stream if the search reached it again.
     let may_search = shared.status.peer().is_some_and(|peer| peer.feature_level >= COPIES_LEVEL);
+    let local_node = async {
+        if is_remote {
+            find_local_node(shared, picker).await
+        } else {
+            learn_regions(shared, picker).then(|()| pending()).await
+        }
+    };
     tokio::select! {
         biased;
-        local = find_local_node(shared, picker), if is_remote => (local, Ended::LocalNodeBack),
+        local = local_node, if is_remote || may_search => (local, Ended::LocalNodeBack),
         other = replace_silent_node(shared, &alternatives, is_acceptable), if may_search => {
             (other, Ended::Silent(SILENCE_MAX))
         }
         ready = not_ready.cancelled().then(|()| find_ready_node(shared, &alternatives, is_as_near)) => {
             (ready, Ended::ReadyNodeFound)
+        }
+    }
+}
+
+/// Probes each untried address. When the node stops, checks would otherwise wait for handshakes with other regions.
+async fn learn_regions(shared: &Arc<Shared>, picker: &mut NodePicker) {
+    for index in picker.unknown() {
+        if let Ok(probe) = handshake(shared, index, Role::Direct).await {
+            picker.is_local(index, probe.region());
         }
     }
 }
@@ -154,5 +171,5 @@ async fn find_ready_node<'a>(
             sleep(jitter(READINESS_PROBE_INTERVAL, shared.random())).await;
         }
     }
-    std::future::pending().await
+    pending().await
 }

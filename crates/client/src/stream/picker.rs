@@ -17,6 +17,8 @@ pub(super) struct NodePicker {
 struct Candidate {
     /// The node is in another region.
     remote: bool,
+    /// A handshake has shown its region. Until then it counts as local.
+    is_known: bool,
     /// The last attempt failed.
     failed: bool,
 }
@@ -61,7 +63,13 @@ impl NodePicker {
     /// Records a node's region. Returns whether it is local, which every node is for a client without a region.
     pub(super) fn is_local(&mut self, index: usize, region: &str) -> bool {
         self.candidates[index].remote = self.region.as_deref().is_some_and(|own| own != region);
+        self.candidates[index].is_known = true;
         !self.candidates[index].remote
+    }
+
+    /// The addresses whose region matters and is not known.
+    pub(super) fn unknown(&self) -> Vec<usize> {
+        self.rotated(0, |candidate| self.region.is_some() && !candidate.is_known)
     }
 
     /// Records that the node did not answer, or asked the client to leave.

@@ -18,7 +18,7 @@ use super::queues::StreamChoice;
 
 /// Attempts without a pause after a planned stop, or after losing a stable connection. Any pause would cost checks their deadline,
 /// and a load balancer may choose the same node again.
-const IMMEDIATE_ATTEMPTS: u32 = 2;
+pub(super) const IMMEDIATE_ATTEMPTS: u64 = 4;
 /// A connection is stable after this long, so that a node that ends every stream causes no busy loop.
 const STABLE_AFTER: Duration = Duration::from_millis(500);
 /// Between further attempts.

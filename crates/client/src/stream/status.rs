@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Address;
+use super::reconnect::IMMEDIATE_ATTEMPTS;
 use crate::UpstreamUnavailable;
 
 /// After this long without a connection the upstream counts as unavailable, even if some addresses are untried. It is
@@ -68,14 +69,16 @@ enum State {
         since: Instant,
         /// Failed attempts since the disconnect.
         failures: u64,
+        /// The failures that show an outage.
+        failures_max: u64,
         why: Arc<str>,
     },
 }
 
 impl ConnectionStatus {
     pub(super) fn new(addresses: usize, now: Instant) -> Self {
-        let state = State::Disconnected { since: now, failures: 0, why: "not connected yet".into() };
-        let addresses = u64::try_from(addresses).unwrap_or(u64::MAX);
+        let (addresses, why) = (u64::try_from(addresses).unwrap_or(u64::MAX), "not connected yet".into());
+        let state = State::Disconnected { since: now, failures: 0, failures_max: addresses, why };
         Self { addresses, state: Mutex::new(state), meters: Meters::default() }
     }
 
@@ -89,16 +92,15 @@ impl ConnectionStatus {
     /// Records a lost connection or a failed attempt.
     pub(super) fn disconnected(&self, why: &str) {
         let mut state = self.state.lock();
-        let next = match &*state {
-            State::Connected(_) => {
-                State::Disconnected { since: Instant::now(), failures: 0, why: why.into() }
-            }
-            State::Disconnected { since, failures, .. } => {
-                count(&self.meters.failures, 1);
-                State::Disconnected { since: *since, failures: failures.saturating_add(1), why: why.into() }
-            }
-        };
-        *state = next;
+        if let State::Disconnected { failures, why: last, .. } = &mut *state {
+            count(&self.meters.failures, 1);
+            (*failures, *last) = (failures.saturating_add(1), why.into());
+        } else {
+            // One address may lead to several nodes, and to the one that stops again.
+            let failures_max = self.addresses.max(IMMEDIATE_ATTEMPTS);
+            *state =
+                State::Disconnected { since: Instant::now(), failures: 0, failures_max, why: why.into() };
+        }
     }
 
     /// Rate limits warnings: one for the first failure at each address, then one in [`WARNS_EVERY`].
@@ -122,8 +124,8 @@ impl ConnectionStatus {
     pub(super) fn away(&self, now: Instant) -> Option<UpstreamUnavailable> {
         match &*self.state.lock() {
             State::Connected(_) => None,
-            State::Disconnected { since, failures, why } => {
-                let is_away = *failures >= self.addresses || now.duration_since(*since) >= UNAVAILABLE_AFTER;
+            State::Disconnected { since, failures, failures_max, why } => {
+                let is_away = failures >= failures_max || now.duration_since(*since) >= UNAVAILABLE_AFTER;
                 is_away.then(|| UpstreamUnavailable { since: *since, why: Arc::clone(why) })
             }
         }
@@ -198,7 +200,7 @@ mod tests {
         status.disconnected("reset");
         assert_eq!(status.away(Instant::now()), None);
         assert_eq!(status.peer(), None);
-        status.disconnected("refused");
+        (0..IMMEDIATE_ATTEMPTS).for_each(|_| status.disconnected("refused"));
         assert!(status.away(Instant::now()).is_some());
     }
 }

@@ -182,3 +182,26 @@ async fn a_remote_node_that_answers_before_the_local_one_fails_is_connected_to_o
 
     assert_eq!(far.handshakes.load(Ordering::Relaxed), 16);
 }
+
+#[tokio::test]
+async fn attempts_that_reach_the_stopping_node_again_are_no_outage() {
+    let Fixture { mut node, server, stream, .. } = connect().await;
+    server.send(StreamResponse::GoAway).await;
+    for _ in 0..3 {
+        drop(with_timeout(node.streams.recv()).await);
+    }
+    let _unanswered = with_timeout(node.streams.recv()).await;
+    assert_eq!(stream.away(), None);
+}
+
+#[tokio::test]
+async fn the_regions_of_all_addresses_are_known_before_a_node_stops() {
+    let (mut near, far) = (ScriptedNode::start().await, ScriptedNode::start().await);
+    // Each picks its first address at random.
+    let streams: Vec<_> = (0..16).map(|_| connect_from_region(Some("eu"), &[&near, &far])).collect();
+    let (far, mut servers) = (far.handshake_only("us"), Vec::new());
+    for _ in &streams {
+        servers.push(accept_as(&mut near, NodeId(1)).await.0);
+    }
+    eventually(|| far.handshakes.load(Ordering::Relaxed) == 16).await;
+}
