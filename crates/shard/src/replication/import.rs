@@ -152,8 +152,7 @@ impl Shard {
                     limit.roll_back(state, at, units, charged_at, out);
                 })
             }
-            // A lockout that began after the event rests on newer usage.
-            Change::Lockout { shortfall: 0 } if self.lockout_start(key) > Some(event.at) => {}
+            Change::Lockout { shortfall: 0 } if self.has_later_lockout(from, event) => {}
             Change::LockoutEnd if self.lockout_origin(key) != Some(from) => {}
             Change::Lockout { shortfall: 0 } | Change::LockoutEnd => self.end_lockout(key, at),
             &Change::Lockout { shortfall } => {

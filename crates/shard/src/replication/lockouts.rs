@@ -62,7 +62,14 @@ impl Shard {
         self.lockout_origin(key) == Some(self.replication.own_region())
     }
 
-    pub(super) fn lockout_start(&self, key: Key) -> Option<Stamp> {
+    /// Whether the lockout began after a peer's `unlock`, and so rests on newer usage. Clocks differ, so the origin also requires
+    /// that the peer has not acknowledged it.
+    pub(super) fn has_later_lockout(&self, from: usize, unlock: &Event) -> bool {
+        self.lockout_start(unlock.key) > Some(unlock.at)
+            && (!self.is_own_lockout(unlock.key) || self.has_unacknowledged_lockout(from, unlock))
+    }
+
+    fn lockout_start(&self, key: Key) -> Option<Stamp> {
         let lockout = self.table.get(lockout_key(key))?;
         let State::Log(log) = lockout.state.get() else { return None };
         log.entries().back().map(|&(began, _)| began)

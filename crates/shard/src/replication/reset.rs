@@ -244,6 +244,11 @@ impl Shard {
         self.import_credit(event.key, &event.spec, &usage, Nanos::ZERO, at);
     }
 
+    /// Whether `peer` may have sent `event` without having received this region's lockout of its key.
+    pub(super) fn has_unacknowledged_lockout(&self, peer: usize, event: &Event) -> bool {
+        self.unseen(event, peer, 0).has_lockout
+    }
+
     /// Sums up this region's stream to `peer`, from `position` on: the events in the send window, the backlog that
     /// did not fit it, and those staged by the entry that is being applied.
     fn unseen(&self, &Event { key, at, .. }: &Event, peer: usize, position: u64) -> Unseen {

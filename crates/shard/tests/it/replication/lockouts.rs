@@ -301,3 +301,19 @@ fn a_refund_in_another_region_ends_only_a_lockout_that_began_after_it() {
         });
     }
 }
+
+#[test]
+fn a_reset_ends_the_lockout_of_a_region_whose_clock_is_ahead() {
+    under_each_algorithm(|peers| {
+        peers.open(0, 10);
+        peers.heal();
+        let now = peers.at;
+        peers.pass(1_900);
+        peers.lock(1, 1);
+        peers.at = now;
+        (0..20).for_each(|_| peers.round(|_, _| true));
+        assert!(peers.is_locked(0));
+        peers.reset(0);
+        peers.assert_locked_once_healed(false);
+    });
+}
