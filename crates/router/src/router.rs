@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use futures_channel::oneshot;
 use leasehold_control as control;
 use leasehold_model::{NodeId, ShardId, TraceContext};
 use leasehold_placement::Shards;
@@ -159,18 +158,6 @@ impl<H: Host> Router<H> {
             self.host().wake();
         }
         pending.await.unwrap_or(Err(RequestError::Deadline))
-    }
-
-    /// Runs `work` to its end, whether or not anybody waits for the result.
-    pub(crate) fn spawn_with_result<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> oneshot::Receiver<T> {
-        let (done, result) = oneshot::channel();
-        self.host().spawn(Box::pin(async move {
-            let _ = done.send(work.await);
-        }));
-        result
     }
 
     /// How keys map to shards, and the cluster's feature level.

@@ -20,7 +20,7 @@ use leasehold_limit::CommitMode;
 use leasehold_limit::late::WhenLate;
 use leasehold_model::ShardId;
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Batch, Command, LeaseCommand, LimitSpec, Refund, Refusal, Reply, Reset};
+use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Refund, Refusal, Reply, Reset};
 
 use crate::permits::Permit;
 use crate::shard_call::ShardCall;
@@ -230,7 +230,10 @@ impl<H: Host> Router<H> {
                 }
                 Command::Refund(refund) => Box::pin(self.refund(refund, shards, deadline)).await,
                 Command::Reset(reset) => Box::pin(self.reset(reset, shards, deadline)).await,
-                Command::Lease(lease) => Box::pin(self.lease(&batch.limits, lease, shards, deadline)).await,
+                Command::Lease(lease) => {
+                    let shard = shards.of(lease.ask.key);
+                    Box::pin(self.call_one(shard, batch.limits.clone(), command.clone(), deadline)).await
+                }
             };
             replies.push(answered.map_err(|error| error.outcome_unknown_if(!replies.is_empty()))?);
         }
@@ -262,19 +265,6 @@ impl<H: Host> Router<H> {
             had_usage = had_usage.saturating_add(part);
         }
         Ok(Reply::Reset(had_usage))
-    }
-
-    async fn lease(
-        &self,
-        limits: &[LimitSpec],
-        lease: &LeaseCommand,
-        shards: Shards,
-        deadline: Time,
-    ) -> Result<Reply, RequestError> {
-        let spec = usize::try_from(lease.limit).ok().and_then(|at| limits.get(at));
-        let Some(spec) = spec else { return Ok(Reply::Refused(Refusal::Malformed)) };
-        let command = Command::Lease(LeaseCommand { limit: 0, ..lease.clone() });
-        self.call_one(shards.of(lease.ask.key), vec![spec.clone()], command, deadline).await
     }
 
     async fn call_one(

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use leasehold_model::{RequestId, ShardId, Stamp};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Command, Refund, RefundItem, Refusal, Reply};
@@ -13,6 +14,7 @@ use leasehold_shard::{Acquire, Acquired, Command, Refund, RefundItem, Refusal, R
 use super::split::{Part, rollback_items, split_acquire};
 use crate::shard_call::ShardCall;
 use crate::time::timeout_at;
+use crate::uncancellable::Uncancellable;
 use crate::{Count, Host, RequestError, Router, Time, late};
 
 /// A rollback is retried for this long, and so is a part whose outcome is unknown; then the tokens are wasted. Longer than
@@ -72,13 +74,10 @@ impl<H: Host> Router<H> {
                 (self.clone(), part.shard, part.acquire.id, rollback_items(part, acquired));
             if !items.is_empty() {
                 let rollback = async move { router.send_rollback(shard, items, id, denial).await };
-                tasks.push(self.spawn_with_result(rollback));
+                tasks.push(Uncancellable::new(self.host(), rollback));
             }
         }
-        for task in tasks {
-            // The task outlives the wait.
-            let _ = timeout_at(self.host(), until, task).await;
-        }
+        let _ = timeout_at(self.host(), until, join_all(tasks)).await;
     }
 
     /// Retries a part in the background until its outcome is known, and rolls back what it charged.
