@@ -90,7 +90,8 @@ impl<D: Decider> RlsService<D> {
         if sent.len() > 1 && spares_other_limits {
             let started = Instant::now();
             Box::pin(self.spare_other_limits(&mut request, &hits, budget.map(|budget| budget / 2))).await;
-            options = options.after_waiting(started.elapsed());
+            // Without a caller's timeout, the check has a server's timeout of its own.
+            options = options.after_waiting(budget.map_or(Duration::ZERO, |_| started.elapsed()));
         }
         // Sparing other limits relies on exact remaining counts, so it turns leases off.
         let options = options

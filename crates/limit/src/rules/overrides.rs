@@ -153,10 +153,10 @@ impl RuleWithOverrides {
         Self { parsed, keys, overrides: BTreeMap::new(), networks: ByNetwork::default() }
     }
 
-    /// That of the first address or network among a counter's values.
+    /// That of the first address or network among a counter's values. An IPv6 client's overrides rank by age within its /64.
     fn prefix_len(&self, values: &[Box<[u8]>], normalizers: &Normalizers) -> Option<u8> {
         let counted = normalizers.counted_as(&self.parsed.when.predicates, &self.parsed.per, values);
-        Some(counted.iter().find_map(|value| value_as_network(value))?.prefix_len())
+        Some(counted.iter().find_map(|value| value_as_network(value))?.prefix_len().min(64))
     }
 
     /// The limit that the overrides added so far give these values.

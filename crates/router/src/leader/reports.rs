@@ -8,8 +8,8 @@ use leasehold_model::{Nanos, Stamp};
 use leasehold_shard::{Acquire, Command, LimitSpec, QueuedCommand, Reply};
 
 use super::entries::next_round;
-use super::prediction::{fits_behind, sharing_a_counter};
-use super::urgent::may_refuse_early;
+use super::prediction::sharing_a_counter;
+use super::urgent::{may_refuse_early, passes_behind};
 use super::{Leader, Replica, Waiter};
 use crate::late;
 
@@ -45,7 +45,7 @@ impl<T> Leader<T> {
             .filter(|ahead| !ahead.is_empty() && is_new())?;
         // Replaying them for every peek would take quadratic time on a hot key.
         if let Reply::Acquired(alone) = self.uncommitted.preview(shard, limits, acquire, at)
-            && fits_behind(&ahead, acquire, &alone)
+            && passes_behind(&ahead, limits, acquire, &alone)
         {
             return None;
         }

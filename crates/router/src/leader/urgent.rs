@@ -5,7 +5,7 @@
 //! ratelimit file) is marked as deferred, and its router [stores it](late::refusal_to_store) by a second call.
 
 use leasehold_limit::Operation;
-use leasehold_shard::{Acquire, Batch, Command, LimitSpec, QueuedCommand, Reply};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, QueuedCommand, Reply};
 
 use super::prediction::{dependencies, fits_behind, sharing_a_counter, stores_refusal, unanswered};
 use super::{Leader, Replica, may_wait_for_regions};
@@ -59,11 +59,7 @@ impl<T> Leader<T> {
             // A retry gets the reply of its first attempt, which is known only if that is a refusal.
             Some(&first) => vec![Some(first).filter(stores_refusal)?],
             None if !alone.admitted && ahead.iter().all(only_charges) => Vec::new(),
-            None if fits_behind(&ahead, acquire, &alone)
-                && (ahead.is_empty() || !bounds_wait(limits, acquire)) =>
-            {
-                return None;
-            }
+            None if passes_behind(&ahead, limits, acquire, &alone) => return None,
             None => dependencies(queued(), command),
         };
         let projected = self.uncommitted.projected(replica.shard, &replayed, check);
@@ -96,9 +92,15 @@ fn only_charges(queued: &QueuedCommand<'_>) -> bool {
     matches!(queued.command, Command::Acquire(acquire) if acquire.demands.iter().all(|demand| is_check(demand.operation(queued.limits))))
 }
 
-/// Whether a shaper can refuse it for a long wait, although its queue has room.
-fn bounds_wait(limits: &[LimitSpec], acquire: &Acquire) -> bool {
-    acquire.demands.iter().any(|demand| matches!(demand.operation(limits), Operation::CheckWithin(_)))
+/// As [`fits_behind`], unless a shaper could refuse it for a long wait although its queue has room.
+pub(super) fn passes_behind(
+    ahead: &[QueuedCommand<'_>],
+    limits: &[LimitSpec],
+    acquire: &Acquire,
+    alone: &Acquired,
+) -> bool {
+    let bounds_wait = |demand: &Demand| matches!(demand.operation(limits), Operation::CheckWithin(_));
+    fits_behind(ahead, acquire, alone) && (ahead.is_empty() || !acquire.demands.iter().any(bounds_wait))
 }
 
 fn is_copy(queued: &QueuedCommand<'_>, acquire: &Acquire) -> bool {

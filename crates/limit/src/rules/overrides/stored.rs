@@ -355,6 +355,20 @@ mod tests {
     }
 
     #[test]
+    fn a_block_of_an_ipv6_network_lasts_as_long_as_an_older_one_of_its_address() {
+        let block = |value, expires_at_ms| StoredOverride {
+            limit: "blocked".into(),
+            expires_at_ms,
+            ..nine_per_second(value)
+        };
+        let stored = StoredOverrides(vec![block("2001:db8::1", Some(9)), block("2001:db8::/64", Some(5))]);
+        let domain = domain(&stored.append_to(RULES).unwrap());
+        let matched =
+            Rule::matched(&domain.rules[0], &[Attribute { name: "user", value: b"2001:db8::/64" }]).unwrap();
+        assert_eq!(matched.rule.restriction(&matched.limit).unwrap().end_ms(), Some(9));
+    }
+
+    #[test]
     fn an_override_that_no_longer_fits_has_no_effect() {
         let text = StoredOverrides(vec![nine_per_second("a")])
             .append_to("{ domain: api, limits: [{ name: r, per: [ip], limit: 1/s }] }");
