@@ -41,6 +41,18 @@ impl Counter {
         self.spec.limit.charges(&self.state, at, self.leased)
     }
 
+    /// Its charges after a conversion to `spec`, if that is a newer limit for the whole counter.
+    fn charges_under(&self, spec: &LimitSpec, at: Stamp) -> Charges {
+        let (old, new) = (&self.spec.limit, &spec.limit);
+        if spec.version <= self.spec.version || new.region_share().is_some() || new.has_same_parameters(old) {
+            return self.charges(at);
+        }
+        let mut state = self.state.clone();
+        new.carry_over(old, &mut state, spec.since.min(at));
+        new.clip_beneath_debt(old, &mut state, 0);
+        new.charges(&state, at, self.leased)
+    }
+
     /// The one charge that gives a fresh bucket or shaper this state. It is dated before the counter's last change, so that
     /// a part of a token is not rounded up, and a newer limit still applies from when it took effect.
     fn as_one_charge(&self) -> Option<(Stamp, u64)> {
@@ -100,7 +112,10 @@ impl Target {
         } else if let Some(leftover) = &self.leftover {
             // A peek does not show debt.
             self.usage(at).saturating_sub(sum(&leftover.charges(at)))
-        } else if keeps_dates && shown <= self.spec.limit.cap() / CRASH_CHARGE_DIVISOR {
+        } else if keeps_dates
+            && shown <= self.spec.limit.cap() / CRASH_CHARGE_DIVISOR
+            && peek.remaining > self.remaining(at)
+        {
             // Every unused key of a shard shows the charge of its crashes.
             self.usage(at).saturating_sub(shown)
         } else {
@@ -139,12 +154,12 @@ impl Target {
         let (mut of_shares, mut whole_version) = ((RulesVersion::default(), 0_u64), RulesVersion::default());
         let mut whole = Vec::new();
         for source in self.sources.iter().map(Arc::as_ref) {
-            let (version, charges) = (source.spec.version, source.charges(at));
+            let version = source.spec.version;
             if source.spec.limit.region_share().is_some() {
-                of_shares = (of_shares.0.max(version), of_shares.1.saturating_add(sum(&charges)));
+                of_shares = (of_shares.0.max(version), of_shares.1.saturating_add(sum(&source.charges(at))));
             } else {
                 whole_version = whole_version.max(version);
-                whole.push((charges, source));
+                whole.push((source.charges_under(&self.spec, at), source));
             }
         }
         let most_used = whole.into_iter().max_by_key(|(charges, source)| (sum(charges), source.spec.version));

@@ -127,3 +127,23 @@ fn the_charge_of_a_crash_on_the_new_shard_hides_no_usage() {
         assert_eq!(sum(&target(&source).missing_charges(&peek, true, at)), used - 5, "{algorithm:?}");
     }
 }
+
+#[test]
+fn a_copy_that_lags_behind_a_lowered_limit_is_converted_first() {
+    let mut lowered = Counter::clone(&counter(&Algorithm::TokenBucket { burst: 10 }, 1, &[(5, 1)]));
+    (lowered.spec.version, lowered.spec.since) = (RulesVersion(2), second(3));
+    let mut target = target(&Arc::new(lowered));
+    target.sources.push(counter(&Algorithm::TokenBucket { burst: 1_000 }, 1, &[(1, 900)]));
+    assert_eq!(target.usage(second(9)), 10);
+}
+
+#[test]
+fn a_copy_that_another_migration_has_written_needs_nothing() {
+    for (algorithm, used, at) in
+        [(Algorithm::SlidingCounter, 900, 7_000), (Algorithm::Shaper { queue: 1_000 }, 50, 2)]
+    {
+        let (source, at) = (counter(&algorithm, 1_000, &[(1, used)]), second(at));
+        let peek = source.spec.limit.decide(&copy(&source, None, at), at, TokenRequest::PEEK);
+        assert_eq!(target(&source).missing_charges(&peek, true, at), [], "{algorithm:?}");
+    }
+}
