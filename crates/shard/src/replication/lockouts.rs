@@ -9,6 +9,7 @@ use leasehold_limit::State;
 use leasehold_model::{Key, Stamp};
 
 use super::event::{Change, Event};
+use super::streams::BEHIND_MAX;
 use crate::Shard;
 use crate::lockout::{lockable_keys, lockout_key};
 
@@ -62,11 +63,11 @@ impl Shard {
         self.lockout_origin(key) == Some(self.replication.own_region())
     }
 
-    /// Whether the lockout began after a peer's `unlock`, and so rests on newer usage. Clocks differ, so the origin also requires
-    /// that the peer has not acknowledged it.
+    /// Whether the lockout began after a peer's `unlock`, and so rests on newer usage. Where the peer's clock may only be behind,
+    /// the origin also requires that the peer has not acknowledged the lockout.
     pub(super) fn has_later_lockout(&self, from: usize, unlock: &Event) -> bool {
-        self.lockout_start(unlock.key) > Some(unlock.at)
-            && (!self.is_own_lockout(unlock.key) || self.has_unacknowledged_lockout(from, unlock))
+        let was_seen = self.is_own_lockout(unlock.key) && !self.has_unacknowledged_lockout(from, unlock);
+        self.lockout_start(unlock.key) > Some(if was_seen { unlock.at.after(BEHIND_MAX) } else { unlock.at })
     }
 
     fn lockout_start(&self, key: Key) -> Option<Stamp> {

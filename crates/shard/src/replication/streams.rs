@@ -43,7 +43,7 @@ const CLAIM_REQUESTS_MAX: usize = 1 << 10;
 const AHEAD_MAX: Nanos = Nanos::from_millis(500);
 
 /// A frame that is further ahead, or further behind than this, is taken to have been sent just now.
-const BEHIND_MAX: Nanos = Nanos::from_secs(2);
+pub(super) const BEHIND_MAX: Nanos = Nanos::from_secs(2);
 
 /// A limit is fast if it earns a token within this time, which is less than a claim takes.
 const CONTENDED_TOKEN_TIME: Nanos = Nanos::from_millis(50);
