@@ -37,8 +37,11 @@ const CONCURRENCY_RETRY: Nanos = Nanos::from_secs(1);
 /// Most requests match one or two rules, and their plans allocate only what the answer keeps.
 type InlineVec<T> = SmallVec<[T; 2]>;
 
-/// Moves all elements into a vector of just their size. `into_vec` would allocate room for four.
-fn take_exact<T>(few: &mut InlineVec<T>) -> Vec<T> {
+/// Moves all elements into a vector. For inline ones, `into_vec` would allocate room for four.
+fn take_all<T>(few: &mut InlineVec<T>) -> Vec<T> {
+    if few.spilled() {
+        return std::mem::take(few).into_vec();
+    }
     let mut all = Vec::with_capacity(few.len());
     all.extend(few.drain(..));
     all
@@ -200,15 +203,15 @@ impl Plan {
     /// The demands as a proposal, moved out of the plan.
     pub(crate) fn take_proposal(&mut self, id: Option<RequestId>) -> Proposal {
         self.add_holds();
-        let mut acquire = Acquire { id, demands: take_exact(&mut self.demands), remember_denial: true };
-        let mut limits = take_exact(&mut self.limits);
+        let mut acquire = Acquire { id, demands: take_all(&mut self.demands), remember_denial: true };
+        let mut limits = take_all(&mut self.limits);
         if let Some(digest) = self.part_of {
             acquire.append_digest(&mut limits, Operation::Bind, digest);
             // A node would redirect a global key.
             self.terms.push(LeaseSettings::owner_only(Scope::Region));
         }
         let batch = Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() };
-        Proposal { batch, terms: take_exact(&mut self.terms) }
+        Proposal { batch, terms: take_all(&mut self.terms) }
     }
 
     /// A proposal that makes the owners of its counters remember a refusal under the check's `id`, and changes nothing else.

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use futures_util::TryFutureExt as _;
 use leasehold_control::FeatureLevels;
 use leasehold_lease::FallbackSlotRequest;
 use leasehold_model::ShardId;
@@ -138,13 +139,18 @@ impl<H: Host> ShardCall<H> {
     ///
     /// # Errors
     /// As for [`Self::replies`].
-    pub(crate) async fn reply(&self, deadline: Time) -> Result<Reply, RequestError> {
-        self.reply_by(deadline, deadline).await
+    pub(crate) fn reply(&self, deadline: Time) -> impl Future<Output = Result<Reply, RequestError>> {
+        self.reply_by(deadline, deadline)
     }
 
     /// The same for a call that may outlive its caller, who waits until `answer_by`.
-    pub(crate) async fn reply_by(&self, answer_by: Time, deadline: Time) -> Result<Reply, RequestError> {
-        Ok(self.replies(answer_by, deadline).await?.pop().unwrap_or(Reply::Refused(Refusal::Malformed)))
+    pub(crate) fn reply_by(
+        &self,
+        answer_by: Time,
+        deadline: Time,
+    ) -> impl Future<Output = Result<Reply, RequestError>> {
+        self.replies(answer_by, deadline)
+            .map_ok(|mut replies| replies.pop().unwrap_or(Reply::Refused(Refusal::Malformed)))
     }
 }
 

@@ -157,6 +157,7 @@ use with_algorithm;
 
 impl Limit {
     /// For a region's share, `region_part` scales the capacity down to that share.
+    #[inline]
     fn kind(&self) -> Kind<'_> {
         let (n, period) = (self.n(), self.period().0);
         let rate = Rate { n, period: self.nanos_per_n_tokens(), refill: self.refill_rate() };
@@ -184,6 +185,7 @@ impl Limit {
 
     /// The largest cost that could ever be admitted.
     #[must_use]
+    #[inline]
     pub fn cap(&self) -> u64 {
         match self.kind() {
             Kind::Bucket(bucket) => bucket.cap(),

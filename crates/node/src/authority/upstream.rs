@@ -14,6 +14,7 @@ use leasehold_lease::EdgeId;
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -105,13 +106,11 @@ impl Upstream for NodeUpstream {
 
     async fn propose(&self, proposal: Proposal, deadline: Instant) -> Result<Reply, ProposeError> {
         if let Some(Command::Acquire(acquire)) = proposal.batch.commands.first() {
-            if let [demand] = acquire.demands[..] {
-                self.count_hop(self.shard(demand.key));
-            } else {
-                let shards: BTreeSet<_> =
-                    acquire.demands.iter().map(|demand| self.shard(demand.key)).collect();
-                shards.into_iter().for_each(|shard| self.count_hop(shard));
-            }
+            let mut shards: SmallVec<[_; 8]> =
+                acquire.demands.iter().map(|demand| self.shard(demand.key)).collect();
+            shards.sort_unstable();
+            shards.dedup();
+            shards.into_iter().for_each(|shard| self.count_hop(shard));
         }
         let mut replies = self.cluster.propose(proposal.batch, deadline).await.map_err(to_propose_error)?;
         // A proposal has one command, and so one reply.

@@ -199,7 +199,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             // The caller may already have this refusal.
             Some(previewed) => Ok(Reply::Acquired(previewed)),
             None if late::rolls_back(&part.limits, &part.acquire) => call.reply(self.deadline).await,
-            None if self.router.host().now() > ends_at => Err(RequestError::Unreached),
+            None if grace.is_some() && self.router.host().now() > ends_at => Err(RequestError::Unreached),
             None => call.reply_by(self.deadline, ends_at.min(self.calls_end())).await,
         };
         self.record(part, &reply);

@@ -108,16 +108,16 @@ impl RecentRefusals {
             let likeliest = part
                 .enforced_counters()
                 .map(|(demand, limit)| {
-                    let refuses = self.refuses(demand, limit, now);
+                    let (refuses, unit_time) = (self.refuses(demand, limit, now), limit.refill_time(1));
                     Priority {
                         refuses,
                         lockout_seconds: self.lockout_seconds(demand, limit, now),
                         lockout_cap: Reverse(lockout_cap),
                         precedes_long_wait: refuses || !(has_long_wait && is_ample(demand, limit)),
                         risks_no_debt: !is_large_post_paid_cost(demand, limit),
-                        unit_time_up_to_slow: limit.refill_time(1).min(SLOW_UNIT_TIME),
+                        unit_time_up_to_slow: unit_time.min(SLOW_UNIT_TIME),
                         requests: Reverse(limit.cap() / demand.ask.max.max(1)),
-                        unit_time: limit.refill_time(1),
+                        unit_time,
                     }
                 })
                 .max();
