@@ -24,7 +24,7 @@ use leasehold_consensus::transport::Transport;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{self as control, Control};
 use leasehold_lease::recall::Notice;
-use leasehold_model::{Key, NodeId, RequestId, RulesVersion, ShardId};
+use leasehold_model::{Key, NodeId, RequestId, RulesVersion, ShardId, Stamp};
 use leasehold_observe::DurationsSnapshot;
 use leasehold_placement::Shards;
 use leasehold_router::{ControlReply, Counts, Group, Meters, RequestError};
@@ -231,6 +231,11 @@ impl Router {
     /// How keys map to shards. `None` before bootstrap.
     pub(crate) fn shards(&self) -> Option<Shards> {
         Some(self.leaders().control.borrow().layout()?.shards)
+    }
+
+    /// The time by the shard's clock, if this node serves it.
+    pub(crate) fn shard_time(&self, shard: ShardId) -> Option<Stamp> {
+        Some(self.leaders().local_groups.term_and_stamp(GroupId::of_shard(shard))?.1)
     }
 
     /// Whether this node is the shard's serving leader.

@@ -60,6 +60,9 @@ pub(crate) trait NodeAuthority: Authority {
     fn state_hash(&self) -> Option<u128>;
 }
 
+/// The longest wait for a caller without a deadline. It exceeds an election, so such a caller does not notice a failover.
+const TIMEOUT_MAX: Duration = Duration::from_secs(2);
+
 /// The only shard of a standalone node.
 const ONLY_SHARD: ShardId = ShardId(0);
 
@@ -99,7 +102,8 @@ impl LocalAuthority {
 
     /// A handle to the clock that timestamps commands.
     pub(crate) fn shard_clock(&self) -> ShardClock {
-        ShardClock(Arc::clone(&self.owner))
+        let owner = Arc::clone(&self.owner);
+        ShardClock::new(move || clock::stamp(&mut owner.lock().shard_clock))
     }
 
     /// Advances the shard's clock without traffic, so that counters that equal a fresh one are evicted.
@@ -154,18 +158,29 @@ impl LocalAuthority {
 }
 
 /// The clock of a standalone shard. A command applied after a reading never has an earlier timestamp.
-#[derive(Clone, Debug)]
-pub(crate) struct ShardClock(Arc<Mutex<Owner>>);
+#[derive(Clone)]
+pub(crate) struct ShardClock(Arc<dyn Fn() -> Stamp + Send + Sync>);
 
 impl ShardClock {
+    pub(crate) fn new(now: impl Fn() -> Stamp + Send + Sync + 'static) -> Self {
+        Self(Arc::new(now))
+    }
+
     pub(crate) fn now(&self) -> Stamp {
-        clock::stamp(&mut self.0.lock().shard_clock)
+        self.0()
+    }
+}
+
+impl std::fmt::Debug for ShardClock {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ShardClock").finish_non_exhaustive()
     }
 }
 
 impl Authority for LocalAuthority {
     fn patience(&self) -> Option<Duration> {
-        None
+        // It waits for recalls.
+        Some(TIMEOUT_MAX)
     }
 
     fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], _: &[LeaseSettings]) -> Option<LocalReply> {

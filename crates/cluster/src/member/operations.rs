@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use leasehold_control as control;
-use leasehold_model::{NodeId, RequestId, ShardId, TenantId};
+use leasehold_model::{NodeId, RequestId, ShardId, Stamp, TenantId};
 use leasehold_router::RequestError;
 use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::time::Instant;
@@ -41,6 +41,12 @@ impl Cluster {
     #[must_use]
     pub fn check_locally(&self, spec: &LimitSpec, demand: Demand, id: Option<RequestId>) -> Option<Reply> {
         self.0.services().ok()?.router.check_locally(spec, demand, id)
+    }
+
+    /// The time by a shard's clock, if this node serves that shard.
+    #[must_use]
+    pub fn shard_time(&self, shard: ShardId) -> Option<Stamp> {
+        self.0.services().ok()?.router.shard_time(shard)
     }
 
     /// Evaluates an acquire without charging or recording anything.

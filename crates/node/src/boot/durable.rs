@@ -11,11 +11,13 @@ use leasehold_control::{Command, FeatureLevels};
 use leasehold_decide::TopKeys;
 use leasehold_identity::Credentials;
 use leasehold_limit::KeySecret;
+use leasehold_model::{ShardId, Stamp};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::exit_on_fatal_error;
 use super::{StartError, load_key_secret, random, shard_bounds};
-use crate::authority::ClusterAuthority;
+use crate::authority::{ClusterAuthority, ShardClock};
+use crate::clock;
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
 use crate::metrics::Metrics;
@@ -130,7 +132,10 @@ pub(crate) fn core(
     let metrics = Arc::new(Metrics::for_cluster(store.clone(), None));
     let domain = config.authorize.domain.clone();
     let rules = FileRules::load_with_data_dir(source, secret, Arc::clone(&metrics), domain, Some(data))?;
-    let rules = Arc::new(rules);
+    let shard = store.clone();
+    let clock =
+        ShardClock::new(move || shard.shard_time(ShardId(0)).unwrap_or_else(|| Stamp(clock::wall().0)));
+    let rules = Arc::new(rules.with_clock(clock));
     let authority = ClusterAuthority::new(store, Duration::from_millis(config.intake.request_timeout_ms));
     let (rule_store, top_keys) =
         (RuleStore::Files(Arc::clone(&rules)), TopKeys::new(config.admin.show_key_values));

@@ -120,8 +120,9 @@ drain_seconds: 10
 # stored with `data`. A cluster has its own.
 key_secret_file: null
 
-# The directory in which a standalone node stores its counters, such as /var/lib/leasehold. Each charge is then on disk
-# before it is answered. null: counters are in memory only, and a restart resets every quota.
+# The directory in which a standalone node stores its counters, such as /var/lib/leasehold. A crash then costs each key
+# a few tokens, or none under `lease: never` (see write-behind in docs/concepts.md). null: counters are in memory only, and
+# a restart resets every quota.
 data: null
 
 # Replicates the counters over several nodes. Without this section the node is standalone. The section can be the same on

@@ -25,10 +25,20 @@ async fn start_dev_node() -> Node {
 
 /// Sends an HTTP request, and returns the status and the rest of the response.
 async fn http_request(addr: SocketAddr, method: &str, path: &str, body: &str) -> (u16, String) {
+    http_request_with(addr, (method, path), "", body).await
+}
+
+/// The same with further `headers`, each of which ends its line.
+async fn http_request_with(
+    addr: SocketAddr,
+    (method, path): (&str, &str),
+    headers: &str,
+    body: &str,
+) -> (u16, String) {
     let mut stream = TcpStream::connect(addr).await.expect("it accepts");
     let request = format!(
         "{method} {path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\ncontent-type: application/json\r\n\
-         content-length: {}\r\n\r\n{body}",
+         {headers}content-length: {}\r\n\r\n{body}",
         body.len()
     );
     stream.write_all(request.as_bytes()).await.expect("it reads");
@@ -189,4 +199,23 @@ async fn every_decision_in_process_is_taken() {
         println!("{} ns a decision", took / u64::try_from(users.len() * rounds).expect("few"));
     }
     assert_eq!(allowed.load(Relaxed), 3 * users.len() * rounds);
+}
+
+#[tokio::test]
+async fn concurrent_overrides_share_changes_of_a_standalone_nodes_rules() {
+    let (node, _rules) =
+        edges::start_standalone("{domain: d, limits: [{name: a, per: [user], limit: 1/s}]}").await;
+    let set = async |user: u64| {
+        let request = leasehold_wire::proto::leasehold::v1::SetOverrideRequest {
+            domain: "d".into(),
+            rule: "a".into(),
+            attributes: [("user".into(), user.to_string())].into(),
+            limit: "9/s".into(),
+            ..Default::default()
+        };
+        node.rule_store.set_override(request, "test").await.expect("stored")
+    };
+    let versions = futures_util::future::join_all((0..32).map(set)).await;
+    assert!(versions.iter().all(|version| version.0 < 10), "{versions:?}");
+    assert_eq!(node.rule_store.overrides("d").await.expect("listed").len(), 32);
 }

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use super::RulesInForce;
 use super::atomic_file::{self, WriteError};
+use super::override_queue::OverrideQueue;
 use super::overrides::now_ms;
 use super::source::{ReadError, RuleFile, Source};
 use crate::authority::ShardClock;
@@ -32,7 +33,9 @@ pub(crate) struct FileRules {
     in_force: Arc<RulesInForce>,
     source: Source,
     versions: Versions,
+    clock: Option<ShardClock>,
     overrides: Mutex<OverrideFile>,
+    pub(super) override_queue: OverrideQueue,
     /// Locked for the duration of each change.
     change: Mutex<FileState>,
 }
@@ -115,8 +118,7 @@ impl FileRules {
         default_domain: Option<String>,
         data: Option<&Path>,
     ) -> Result<Self, LoadError> {
-        let versions =
-            data.map_or(Ok(Versions::InMemory(None)), Versions::stored_in).map_err(LoadError::Read)?;
+        let versions = data.map_or(Ok(Versions::InMemory), Versions::stored_in).map_err(LoadError::Read)?;
         let files = source.read().map_err(LoadError::Read)?;
         let in_force = RulesInForce::without_rules(source.to_string(), secret, metrics, default_domain);
         let overrides = OverrideFile::open(data, now_ms()).map_err(LoadError::Read)?;
@@ -125,7 +127,7 @@ impl FileRules {
         versions.persist(versions.first()).map_err(LoadError::StoreVersion)?;
         // *Pushed* rules have no files: the embedding process, such as an xDS client, passes them to `replace`.
         if source != Source::Pushed {
-            versions.date(&mut first);
+            versions.date(&mut first, None);
             in_force.activate_initial(in_force.with_meters(first, None));
         }
         let state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
@@ -133,14 +135,16 @@ impl FileRules {
             in_force: Arc::new(in_force),
             source,
             versions,
+            clock: None,
             overrides: Mutex::new(overrides),
+            override_queue: OverrideQueue::default(),
             change: Mutex::new(state),
         })
     }
 
     /// Uses the shard's clock to timestamp the activation of later rule sets.
     pub(crate) fn with_clock(self, clock: ShardClock) -> Self {
-        Self { versions: Versions::InMemory(Some(clock)), ..self }
+        Self { clock: Some(clock), ..self }
     }
 
     pub(crate) fn in_force(&self) -> &Arc<RulesInForce> {
@@ -349,7 +353,7 @@ impl FileRules {
 
     fn accept(&self, next: RuleBook) -> RulesVersion {
         let mut next = self.in_force.with_meters(next, None);
-        self.versions.date(Arc::make_mut(&mut next.book));
+        self.versions.date(Arc::make_mut(&mut next.book), self.clock.as_ref());
         self.in_force.accept(next)
     }
 

@@ -43,12 +43,14 @@ impl RuleStore {
         let now_ms = agreed.map_or_else(now_ms, |wall| wall.0 / 1_000_000);
         (new.burst, new.expires_at_ms) = (burst, ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms)));
         let store = |overrides| self.edit_overrides(&domain, actor, addition(overrides));
-        match (self, self.in_force().require_domain(&domain)) {
-            (Self::Cluster { rules, .. }, Ok(known)) => {
-                rules.override_queue.store(&known, actor, new, store).await
-            }
-            // This node may not have heard of the domain yet.
-            (Self::Cluster { .. }, Err(_)) | (Self::Files(_), _) => store(vec![new]).await,
+        let queue = match self {
+            Self::Cluster { rules, .. } => &rules.override_queue,
+            Self::Files(files) => &files.override_queue,
+        };
+        match self.in_force().require_domain(&domain) {
+            Ok(known) => queue.store(&known, actor, new, store).await,
+            // A node of a cluster may not have heard of the domain yet.
+            Err(_) => store(vec![new]).await,
         }
     }
 

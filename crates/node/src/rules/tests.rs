@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::files::Reload;
 use super::*;
-use crate::authority::LocalAuthority;
+use crate::authority::{LocalAuthority, ShardClock};
 use crate::testing::CapturedLog;
 
 /// The watcher notices a changed file within this time, even on a busy machine.
@@ -461,6 +461,20 @@ fn changed_rules_date_from_their_activation_by_the_shards_clock() {
     assert_eq!(rules.reload(), Reload::Accepted(RulesVersion(2)));
     let since = book(&rules).since;
     assert!(before <= since && since <= shard_clock.now(), "{since}");
+}
+
+#[test]
+fn changed_rules_of_stored_counters_date_from_the_shards_clock_too() {
+    let ((_folder, path, _), data) = (one_file(&rule_yaml("d", 1)), tempfile::tempdir().expect("a folder"));
+    let (source, secret) = (Source::path_or_built_in(Some(&path)), KeySecret::new([1; 16]));
+    let rules =
+        FileRules::load_with_data_dir(source, secret, Arc::new(Metrics::new()), None, Some(data.path()));
+    let shard_time = leasehold_model::Stamp(7);
+    let rules = rules.expect("valid rules").with_clock(ShardClock::new(move || shard_time));
+    fs::write(&path, rule_yaml("d", 2)).expect("written");
+    assert_eq!(rules.reload(), Reload::Accepted(RulesVersion(2)));
+    assert_eq!(book(&rules).since, shard_time);
+    assert_eq!(fs::read_to_string(data.path().join("rules-version")).expect("stored"), "2\n");
 }
 
 #[test]

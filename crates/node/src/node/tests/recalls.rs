@@ -113,3 +113,41 @@ async fn a_cluster_refuses_no_legal_caller_with_or_without_brokers() {
         three.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standalone_node_waits_for_a_recall_only_within_the_callers_timeout() {
+    let (node, _rules) = start_standalone(RULES).await;
+    let holder = open_sidecar_stream(&[&node]);
+    super::edges::take_unreturned_lease(&holder, 0).await;
+    let body = r#"{"domain":"d","attributes":{"user":"0"},"cost":100}"#;
+    let check = |headers| http_request_with(node.client_addr(), ("POST", "/v1/check"), headers, body);
+    tokio::select! {
+        biased;
+        _ = check("") => panic!("it waited as long as a caller without a timeout"),
+        (status, answer) = async {
+            sleep(Duration::from_millis(50)).await;
+            check("x-request-timeout-ms: 100\r\n").await
+        } => assert!(matches!(status, 429 | 503), "{answer}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standalone_node_decides_a_batch_in_order_during_a_recall() {
+    let (node, _rules) = start_standalone(RULES).await;
+    let endpoints = Endpoint::all(&[&node]).await;
+    for user in ["a", "b", "c"] {
+        for _ in 0..8 {
+            assert!(endpoints[0].admits(user, 1).await);
+        }
+        let check = |cost| serde_json::json!({ "domain": "d", "attributes": { "user": user }, "cost": cost });
+        let body = serde_json::json!({ "checks": [check(92), check(1)] }).to_string();
+        let answer = http_request(node.client_addr(), "POST", "/v1/check", &body).await.1;
+        let answer: serde_json::Value =
+            serde_json::from_str(&answer[answer.find('{').expect("a body")..]).expect("JSON");
+        // A recall that times out on a slow machine says to retry within a second.
+        if answer["results"][0]["retry_after_ms"].as_u64().is_none_or(|ms| ms > 1_000) {
+            return assert_eq!([0, 1].map(|item| answer["results"][item]["status"].clone()), [200, 429]);
+        }
+    }
+    panic!("no recall ended in time");
+}

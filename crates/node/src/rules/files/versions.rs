@@ -18,11 +18,11 @@ const VERSION_FILE: &str = "rules-version";
 /// A digest of the last rule set, and the Unix time in nanoseconds at which it took effect.
 const SINCE_FILE: &str = "rules-since";
 
-/// The source of rule versions and activation times.
+/// The source of rule versions.
 #[derive(Debug)]
 pub(super) enum Versions {
-    /// Counters are in memory only. Timestamps come from the shard's clock, if there is one.
-    InMemory(Option<ShardClock>),
+    /// Counters are in memory only.
+    InMemory,
     /// Counters are stored, and `file` has the last version used.
     Stored { file: PathBuf, first: RulesVersion },
 }
@@ -42,7 +42,7 @@ impl Versions {
 
     pub(super) const fn first(&self) -> RulesVersion {
         match self {
-            Self::InMemory(_) => RulesVersion(1),
+            Self::InMemory => RulesVersion(1),
             Self::Stored { first, .. } => *first,
         }
     }
@@ -55,14 +55,11 @@ impl Versions {
 
     /// Dates a rule set that is about to be activated. By that time, sidecars tell a restarted node's rules from earlier ones.
     /// With stored counters, the limits of unchanged rules keep their older time, from which those counters refill.
-    pub(super) fn date(&self, book: &mut RuleBook) {
-        let (clock, file) = match self {
-            Self::InMemory(clock) => (clock.as_ref(), None),
-            Self::Stored { file, .. } => (None, Some(file.with_file_name(SINCE_FILE))),
-        };
-        // The shard's clock follows wall time.
+    pub(super) fn date(&self, book: &mut RuleBook, clock: Option<&ShardClock>) {
+        // The shard's clock starts at wall time.
         book.since = clock.map_or_else(|| Stamp(clock::wall().0), ShardClock::now);
-        let Some(file) = file else { return };
+        let Self::Stored { file, .. } = self else { return };
+        let file = file.with_file_name(SINCE_FILE);
         let hashes = book.domains.values().map(|domain| domain.secret.session(domain.source.as_bytes()));
         let digest = format!("{:032x} ", hashes.fold(0, u128::wrapping_add));
         let stored = std::fs::read_to_string(&file).unwrap_or_default();
