@@ -120,7 +120,7 @@ impl ConnectionStatus {
         }
     }
 
-    /// `Some` once every address has failed, or after [`UNAVAILABLE_AFTER`] without a connection.
+    /// `Some` once enough attempts have failed, or after [`UNAVAILABLE_AFTER`] without a connection.
     pub(super) fn away(&self, now: Instant) -> Option<UpstreamUnavailable> {
         match &*self.state.lock() {
             State::Connected(_) => None,
