@@ -294,7 +294,15 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
                 reading.starts_with(b"/") || queries.any(|query| query == path::split_query(reading).1)
             };
             let first = values_named(values.readings, attribute).filter(comes_first);
-            let spellings = first.chain(values_named(values.all_spellings, attribute));
+            // Where the normal form meets the condition, a segment that `..` removes must not select a counter.
+            let may_select = |original: &&[u8]| {
+                path::normalize(original).is_none()
+                    || !values_named(values.normal, attribute).any(|normal| comparison.matches(normal))
+            };
+            let spellings = first
+                .chain(values_named(values.normal, attribute))
+                .chain(values_named(values.originals(), attribute).filter(may_select))
+                .chain(values_named(values.readings, attribute));
             let part = comparison.capture(spellings, name)?;
             Some(rule.options.normalizers.normalize_captured(attribute, name, part))
         });

@@ -53,12 +53,19 @@ struct Normalizer {
 pub(super) struct NormalizedAttributes<'a> {
     /// Normalized values, then addresses as sent and in full, which are more precise than their networks.
     pub(super) normal: &'a [Attribute<'a>],
-    /// `normal`, then the originals of the other values that changed, then `readings`.
+    /// `normal`, then the originals of the other values that changed and their forms with a trailing slash, then `readings`.
     pub(super) all_spellings: &'a [Attribute<'a>],
     /// The other ways in which servers may interpret ambiguous paths.
     pub(super) readings: &'a [Attribute<'a>],
     /// The readings that are paths which a server may route to.
     pub(super) destinations: &'a [Attribute<'a>],
+}
+
+impl<'a> NormalizedAttributes<'a> {
+    /// The spellings that are neither `normal` nor `readings`.
+    pub(super) fn originals(&self) -> &'a [Attribute<'a>] {
+        &self.all_spellings[self.normal.len()..self.all_spellings.len() - self.readings.len()]
+    }
 }
 
 /// The values of all attributes with this name, in order.
@@ -146,13 +153,21 @@ impl Normalizers {
         then: impl FnOnce(NormalizedAttributes<'_>) -> T,
     ) -> T {
         let (mut changed, mut spellings, mut destinations) = (Vec::new(), Vec::new(), Vec::new());
-        let mut full_addresses = Vec::new();
+        let (mut full_addresses, mut with_slash) = (Vec::new(), Vec::new());
         for (index, attribute) in sent.iter().enumerate() {
             if self.0.is_none() && path::split_origin(attribute.value).is_none() {
                 continue;
             }
             let steps = self.steps(attribute.name);
-            if let Some(readings) = steps.as_url_path.then(|| path::readings(attribute.value)).flatten() {
+            let readings = steps.as_url_path.then(|| path::readings(attribute.value)).flatten();
+            if steps.strip_trailing_slash {
+                let paths = readings.iter().flat_map(|all| all.spellings.iter().chain(&all.destinations));
+                let as_read = paths.map(|path| (NormalizeSteps { as_url_path: false, ..steps }, &path[..]));
+                let forms = as_read.chain([(steps, attribute.value)]);
+                let kept = forms.filter_map(|(steps, value)| steps.keeping_trailing_slash(value));
+                with_slash.extend(kept.map(|value| (attribute.name, value)));
+            }
+            if let Some(readings) = readings {
                 let finish = |path: &Vec<u8>| {
                     (attribute.name, NormalizeSteps { as_url_path: false, ..steps }.apply(path).into_owned())
                 };
@@ -190,6 +205,7 @@ impl Normalizers {
         all.extend(full_addresses.iter().map(|(name, value)| Attribute { name, value }));
         let normal = all.len();
         all.extend(originals(false));
+        all.extend(with_slash.iter().map(|(name, value)| Attribute { name, value }));
         let first_reading = all.len();
         all.extend(spellings.iter().chain(&destinations).map(|(name, value)| Attribute { name, value }));
         let readings = &all[first_reading..];
@@ -244,6 +260,12 @@ impl NormalizeSteps {
     /// The same steps for a literal in a rule, which names one address and not its network.
     pub(super) fn keeping_full_address(self) -> Self {
         Self { ip: self.ip.map(|_| 128), ..self }
+    }
+
+    /// The normal form of `value` with its trailing slash, if it has one. A prefix, wildcard or regular expression may require it.
+    fn keeping_trailing_slash(self, value: &[u8]) -> Option<Vec<u8>> {
+        let kept = Self { strip_trailing_slash: false, ..self }.apply(value);
+        matches!(path::split_query(&kept).0, [_, .., b'/']).then(|| kept.into_owned())
     }
 
     /// Whether `value` is an address with a port, brackets or a zone, which its normal form lacks.

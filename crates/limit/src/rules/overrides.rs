@@ -16,7 +16,7 @@ pub(super) use self::table::{ExactOverrides, NetworkChanges, OverrideTable};
 use super::error::{Report, did_you_mean, quoted};
 use super::fields::{Fields, collect_all_or_none, expect_list, expect_text};
 use super::limit_fields::read_unlimited_or_blocked;
-use super::normalize::Normalizers;
+use super::normalize::{Normalizers, V6_PREFIX_DEFAULT};
 use super::pattern::value_as_network;
 use super::rule::ParsedRule;
 use super::warnings::malformed_network;
@@ -156,7 +156,7 @@ impl RuleWithOverrides {
     /// That of the first address or network among a counter's values. An IPv6 client's overrides rank by age within its /64.
     fn prefix_len(&self, values: &[Box<[u8]>], normalizers: &Normalizers) -> Option<u8> {
         let counted = normalizers.counted_as(&self.parsed.when.predicates, &self.parsed.per, values);
-        Some(counted.iter().find_map(|value| value_as_network(value))?.prefix_len().min(64))
+        Some(counted.iter().find_map(|value| value_as_network(value))?.prefix_len().min(V6_PREFIX_DEFAULT))
     }
 
     /// The limit that the overrides added so far give these values.
@@ -169,7 +169,7 @@ impl RuleWithOverrides {
         let counted = normalizers.counted_as(&self.parsed.when.predicates, &self.parsed.per, values);
         let counted: Vec<_> = counted.iter().map(|value| Some(&**value)).collect();
         let exact = collected.exact.by_key.get(&self.keys.key(counted.iter().copied())).map(Arc::as_ref);
-        Some(&exact.or_else(|| Some(self.networks.find(&self.keys, &counted)?.override_limit))?.limit)
+        Some(&self.networks.find(&self.keys, &counted, exact, V6_PREFIX_DEFAULT)?.limit)
     }
 
     /// Returns `false` if it replaces an earlier override.

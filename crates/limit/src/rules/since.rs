@@ -10,6 +10,7 @@ use leasehold_model::hash::PrehashedMap;
 use leasehold_model::{Key, RulesVersion, Stamp};
 
 use super::overrides::NetworkChanges;
+use super::pattern::value_as_network;
 use super::{Domain, Matched, Rule, RuleBook};
 use crate::check::Attribute;
 
@@ -159,13 +160,15 @@ fn may_reserve_more(old: &Rule, new: &Rule) -> bool {
         || new.limit.cap() < old.limit.cap()
 }
 
-/// Leaves out the overrides of exact values. Those of networks have no counter of their own.
+/// Leaves out the overrides of exact values. Those of networks have no counter of their own, nor may those of IPv6 addresses.
 fn has_same_limits(old: &Rule, new: &Rule) -> bool {
+    let is_network =
+        |value: &[u8]| value.contains(&b'/') || (value.contains(&b':') && value_as_network(value).is_some());
     let [of_old_networks, of_networks] = [old, new].map(|rule| {
         let has_networks = rule.options.overrides.as_ref().is_some_and(|table| table.has_networks());
         let overrides = rule.overrides.iter().take_while(move |_| has_networks);
         overrides
-            .filter(|(_, one)| one.values.iter().any(|value| value.contains(&b'/')))
+            .filter(|(_, one)| one.values.iter().any(|value| is_network(value)))
             .map(|(key, one)| (key, &one.limit))
     });
     old.limit.has_same_parameters(&new.limit) && old.escrow == new.escrow && of_old_networks.eq(of_networks)
@@ -247,5 +250,6 @@ mod tests {
     fn a_changed_network_counts_as_a_change_of_its_rule() {
         let sets = [("1/s", "a"), ("1/s", "10.0.0.0/8"), ("1/s", "10.0.0.0/8, a")];
         assert_eq!(since(&sets, "10.0.0.1"), 2);
+        assert_eq!(since(&[("1/s", "a"), ("1/s", "'2001:db8::7'")], "2001:db8::/64"), 2);
     }
 }

@@ -368,6 +368,36 @@ mod tests {
         assert_eq!(matched.rule.restriction(&matched.limit).unwrap().end_ms(), Some(9));
     }
 
+    fn limit_of(client: &str, rules: &str, stored: &str) -> crate::Limit {
+        let domain = domain(&StoredOverrides(vec![nine_per_second(stored)]).append_to(rules).unwrap());
+        let attributes = [Attribute { name: "user", value: client.as_bytes() }];
+        crate::Limit::clone(&Rule::matched(&domain.rules[0], &attributes).unwrap().limit)
+    }
+
+    fn with_override_in_file(value: &str, set: &str) -> String {
+        let overrides = format!("overrides: [{{ limit: r, values: ['{value}'], set: {set} }}]");
+        format!("{{ domain: api, limits: [{{ name: r, per: [user], limit: 1/s }}], {overrides} }}")
+    }
+
+    #[test]
+    fn it_wins_over_the_file_in_any_spelling_of_the_address() {
+        for (in_file, stored) in [
+            ("192.0.2.4", "192.0.2.4/32"),
+            ("192.0.2.4", "::ffff:192.0.2.4"),
+            ("2001:db8::/64", "2001:db8:0:0::/64"),
+        ] {
+            let rules = with_override_in_file(in_file, "{ limit: 2/s }");
+            assert_eq!(limit_of(in_file, &rules, stored).n(), 9, "{stored}");
+        }
+    }
+
+    #[test]
+    fn a_wide_ipv6_network_takes_no_settings_from_an_address_inside_it() {
+        let rules = with_override_in_file("2001:db8::7", "{ block_for: 3s }");
+        assert_eq!(limit_of("2001:db8:5::/64", &rules, "2001:db8::/32").block_for(), None);
+        assert!(limit_of("2001:db8::/64", &rules, "2001:db8::/64").block_for().is_some());
+    }
+
     #[test]
     fn an_override_that_no_longer_fits_has_no_effect() {
         let text = StoredOverrides(vec![nine_per_second("a")])

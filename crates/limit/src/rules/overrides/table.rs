@@ -68,9 +68,9 @@ struct Entry {
 }
 
 /// An override that was found by address.
-pub(super) struct Found<'a> {
-    pub(super) override_limit: &'a OverrideLimit,
-    /// It was set through the API for an address inside the client's network, after any for that network itself.
+struct Found<'a> {
+    override_limit: &'a OverrideLimit,
+    /// It is the newest from the API for the client in any spelling, or for an address inside the client's network.
     replaces_exact: bool,
     prefix_len: u8,
 }
@@ -97,8 +97,23 @@ impl ExactOverrides {
 }
 
 impl ByNetwork {
-    pub(super) fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>]) -> Option<Found<'_>> {
-        self.0.iter().find_map(|(positions, networks)| networks.find(keys, values, positions))
+    /// The override of a counter, given the `exact` one of its key. An IPv6 network of at least `client_prefix_min` bits is
+    /// taken for one client.
+    pub(super) fn find<'a>(
+        &'a self,
+        keys: &RuleKeys,
+        values: &[Option<&[u8]>],
+        exact: Option<&'a OverrideLimit>,
+        client_prefix_min: u8,
+    ) -> Option<&'a OverrideLimit> {
+        let found = self
+            .0
+            .iter()
+            .find_map(|(positions, networks)| networks.find(keys, values, positions, client_prefix_min));
+        found
+            .filter(|found| exact.is_none() || found.replaces_exact)
+            .map(|found| found.override_limit)
+            .or(exact)
     }
 
     /// Adds an override of normalized `values`, if any of them is an address.
@@ -184,11 +199,7 @@ impl OverrideTable {
         values: &[Option<&[u8]>],
     ) -> Option<&OverrideLimit> {
         let exact = self.exact.by_key.get(&key).map(Arc::as_ref);
-        let found = self.networks.as_ref().and_then(|networks| networks.find(keys, values));
-        found
-            .filter(|found| exact.is_none() || found.replaces_exact)
-            .map(|found| found.override_limit)
-            .or(exact)
+        self.networks.as_ref().map_or(exact, |networks| networks.find(keys, values, exact, 0))
     }
 
     fn networks_at(&self, positions: &[usize]) -> Option<&Networks> {
@@ -240,7 +251,8 @@ impl NetworkChanges {
             let client = value_as_network((*values.get(positions[0])?)?)?.trunc();
             let others = other_values(keys, values, positions);
             // The override that applies has hidden those of wider networks since its own last change.
-            let found = table.and_then(|table| table.networks_at(positions)?.find(keys, values, positions));
+            let found =
+                table.and_then(|table| table.networks_at(positions)?.find(keys, values, positions, 0));
             let around = (found.map_or(0, |found| found.prefix_len)..=client.prefix_len())
                 .filter_map(|length| versions.get(&(others, supernet(client, length)?)));
             let inside = versions
@@ -253,10 +265,17 @@ impl NetworkChanges {
 }
 
 impl Networks {
-    fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>], positions: &[usize]) -> Option<Found<'_>> {
+    fn find(
+        &self,
+        keys: &RuleKeys,
+        values: &[Option<&[u8]>],
+        positions: &[usize],
+        client_prefix_min: u8,
+    ) -> Option<Found<'_>> {
         let address = |at: usize| value_as_network((*values.get(at)?)?);
         let (client, others) = (address(positions[0])?.trunc(), other_values(keys, values, positions));
-        let is_inside = |(key, listed): &NetworkKey| *key == others && client.contains(listed);
+        let is_client = client.prefix_len() >= client_prefix_min;
+        let is_inside = |(key, listed): &NetworkKey| is_client && *key == others && client.contains(listed);
         let [inside, inside_from_api] = [&self.v6, &self.v6_from_api]
             .map(|set| set.range((others, client)..).copied().take_while(is_inside));
         let around =
@@ -265,11 +284,20 @@ impl Networks {
             let mut other_addresses = entry.other_addresses.iter().zip(&positions[1..]);
             other_addresses.all(|(listed, at)| address(*at).is_some_and(|sent| listed.contains(&sent)))
         };
-        let first_of =
-            |key: NetworkKey| Some((key.1, self.entries.get(&key)?.iter().find(has_other_addresses)?));
+        let host_bits = |entry: &&Entry| {
+            entry
+                .other_addresses
+                .iter()
+                .map(|one| u32::from(one.max_prefix_len() - one.prefix_len()))
+                .sum::<u32>()
+        };
+        let first_of = |key: NetworkKey| {
+            Some((key.1, self.entries.get(&key)?.iter().filter(has_other_addresses).min_by_key(host_bits)?))
+        };
         let newest = inside_from_api.filter_map(first_of).min_by_key(|(_, entry)| Reverse(entry.origin));
         let (listed, entry) = newest.or_else(|| inside.chain(around).find_map(first_of))?;
-        let replaces_exact = entry.origin != Origin::File && listed.prefix_len() > client.prefix_len();
+        let replaces_exact = entry.origin != Origin::File
+            && (listed.prefix_len() > client.prefix_len() || (listed == client && host_bits(&entry) == 0));
         Some(Found { override_limit: &entry.override_limit, replaces_exact, prefix_len: listed.prefix_len() })
     }
 }

@@ -82,6 +82,17 @@ fn a_network_override_needs_its_other_values_too() {
 }
 
 #[test]
+fn the_longest_network_wins_for_a_second_address_too() {
+    let wide = "{ limit: a, values: [10.0.0.0/8, 0.0.0.0/0], set: { limit: 9/s } }";
+    let narrow = "{ limit: a, values: [10.0.0.0/8, 192.0.2.0/24], set: { limit: 2/s } }";
+    for overrides in [[wide, narrow], [narrow, wide]] {
+        let book = with(&format!("overrides: [{}]", overrides.join(", ")), "per: [src, dst]");
+        let of = |dst| names(&book, &[("src", "10.0.0.1"), ("dst", dst)]);
+        assert_eq!([of("192.0.2.1"), of("192.0.3.1")], ["a 2/s", "a 9/s"]);
+    }
+}
+
+#[test]
 fn a_domain_holds_ten_thousand_rules_and_a_hundred_thousand_overrides() {
     let rule = |n| {
         format!(

@@ -346,3 +346,27 @@ fn the_spellings_of_a_captured_part_share_one_stored_override() {
     assert_eq!(stored.iter().collect::<Vec<_>>(), [&of("acme", "5/day")]);
     assert_eq!(stored.newest(domain, &of("ACME", "")), Some(&of("acme", "5/day")));
 }
+
+#[test]
+fn a_pattern_that_keeps_its_trailing_slash_matches_every_spelling_of_it() {
+    for when in ["'/login/*'", "'*/login/'", "{ regex: '^/login/$' }"] {
+        let book = with(
+            "normalize: { path: [strip_query, strip_trailing_slash, lowercase] }",
+            &format!("when: {{ path: {when} }}, per: [user]"),
+        );
+        for path in
+            ["/login/", "//login/", "/%6cogin/", "/x/../login/", "/LOGIN/", "/login/?a=1", "/x/..;/login/"]
+        {
+            assert_eq!(keys(&book, &[("path", path), ("user", "a")]).len(), 1, "{when} {path}");
+        }
+        assert_eq!(keys(&book, &[("path", "/login"), ("user", "a")]), [], "{when}");
+    }
+}
+
+#[test]
+fn a_segment_that_normalization_removes_selects_no_counter() {
+    let book = one("when: { path: ['/users/{user}/**', '/me/**'] }, per: [user]");
+    let of = |path| keys(&book, &[("path", path), ("user", "ann")]);
+    assert_eq!(of("/users/bob/../../me/export"), of("/me/export"));
+    assert_eq!(of("/users/bob/../../other"), of("/users/bob/export"));
+}
