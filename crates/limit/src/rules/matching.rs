@@ -301,17 +301,24 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
             };
             let spellings = first
                 .chain(values_named(values.normal, attribute))
-                .chain(values_named(values.originals(), attribute).filter(may_select))
+                .chain(values_named(values.originals, attribute).filter(may_select))
                 .chain(values_named(values.readings, attribute));
             let part = comparison.capture(spellings, name)?;
             Some(rule.options.normalizers.normalize_captured(attribute, name, part))
         });
-        captured.or_else(|| {
+        let attribute = || {
             let normal = values_named(values.normal, name).next()?;
             // If the rule matches only an alternative interpretation of an ambiguous path, that
             // interpretation selects the counter.
             let reading = values_named(values.readings, name).find(|reading| self.accepts(name, reading));
             Some(reading.filter(|_| !self.accepts(name, normal)).unwrap_or(normal).into())
+        };
+        // Any spelling's part is better than none, which could skip the rule.
+        captured.or_else(attribute).or_else(|| {
+            self.conditions.clone().find_map(|(attribute, comparison)| {
+                let part = comparison.capture(values_named(values.all_spellings, attribute), name)?;
+                Some(rule.options.normalizers.normalize_captured(attribute, name, part))
+            })
         })
     }
 

@@ -53,19 +53,14 @@ struct Normalizer {
 pub(super) struct NormalizedAttributes<'a> {
     /// Normalized values, then addresses as sent and in full, which are more precise than their networks.
     pub(super) normal: &'a [Attribute<'a>],
-    /// `normal`, then the originals of the other values that changed and their forms with a trailing slash, then `readings`.
+    /// The other values that changed, as sent.
+    pub(super) originals: &'a [Attribute<'a>],
+    /// `normal`, `originals`, normal forms that keep a trailing slash, and `readings`.
     pub(super) all_spellings: &'a [Attribute<'a>],
     /// The other ways in which servers may interpret ambiguous paths.
     pub(super) readings: &'a [Attribute<'a>],
     /// The readings that are paths which a server may route to.
     pub(super) destinations: &'a [Attribute<'a>],
-}
-
-impl<'a> NormalizedAttributes<'a> {
-    /// The spellings that are neither `normal` nor `readings`.
-    pub(super) fn originals(&self) -> &'a [Attribute<'a>] {
-        &self.all_spellings[self.normal.len()..self.all_spellings.len() - self.readings.len()]
-    }
 }
 
 /// The values of all attributes with this name, in order.
@@ -185,6 +180,7 @@ impl Normalizers {
         if changed.is_empty() && spellings.is_empty() {
             return then(NormalizedAttributes {
                 normal: sent,
+                originals: &[],
                 all_spellings: sent,
                 readings: &[],
                 destinations: &[],
@@ -205,12 +201,14 @@ impl Normalizers {
         all.extend(full_addresses.iter().map(|(name, value)| Attribute { name, value }));
         let normal = all.len();
         all.extend(originals(false));
+        let originals = normal..all.len();
         all.extend(with_slash.iter().map(|(name, value)| Attribute { name, value }));
         let first_reading = all.len();
         all.extend(spellings.iter().chain(&destinations).map(|(name, value)| Attribute { name, value }));
         let readings = &all[first_reading..];
         then(NormalizedAttributes {
             normal: &all[..normal],
+            originals: &all[originals],
             all_spellings: &all,
             readings,
             destinations: &readings[spellings.len()..],

@@ -22,10 +22,14 @@ use super::rule::ParsedRule;
 use super::warnings::malformed_network;
 use super::yaml::Node;
 use super::{OVERRIDES_MAX, Override};
+use crate::address::network_text;
 use crate::{Limit, RuleKeys};
 
 /// The most overrides that builds below feature level 4 accept.
 const LEVEL_3_OVERRIDES_MAX: usize = 10_000;
+
+/// The widest IPv6 network that is usually one client.
+const V6_CLIENT_PREFIX_MIN: u8 = 48;
 
 /// A parsed rule that is collecting its overrides.
 pub(super) struct RuleWithOverrides {
@@ -135,7 +139,9 @@ fn add_stored(
     });
     let mut valid: Vec<_> = valid.collect();
     // Wider networks come first, because they apply when a narrower override ends.
-    valid.sort_by_cached_key(|(_, stored, _, values)| targets[&*stored.rule].prefix_len(values, normalizers));
+    valid.sort_by_cached_key(|(_, stored, _, values)| {
+        targets[&*stored.rule].prefix_lengths(values, normalizers)
+    });
     for (position, stored, limit, values) in valid {
         let Some(target) = targets.get_mut(&*stored.rule) else { continue };
         let beneath = target.override_so_far(&values, collected, normalizers);
@@ -153,10 +159,12 @@ impl RuleWithOverrides {
         Self { parsed, keys, overrides: BTreeMap::new(), networks: ByNetwork::default() }
     }
 
-    /// That of the first address or network among a counter's values. An IPv6 client's overrides rank by age within its /64.
-    fn prefix_len(&self, values: &[Box<[u8]>], normalizers: &Normalizers) -> Option<u8> {
+    /// The prefix length of a counter's first address or network, and the sum of the others'. An IPv6 client's overrides rank by
+    /// age within its /64.
+    fn prefix_lengths(&self, values: &[Box<[u8]>], normalizers: &Normalizers) -> Option<(u8, u32)> {
         let counted = normalizers.counted_as(&self.parsed.when.predicates, &self.parsed.per, values);
-        Some(counted.iter().find_map(|value| value_as_network(value))?.prefix_len().min(V6_PREFIX_DEFAULT))
+        let mut lengths = counted.iter().filter_map(|value| Some(value_as_network(value)?.prefix_len()));
+        Some((lengths.next()?.min(V6_PREFIX_DEFAULT), lengths.map(u32::from).sum()))
     }
 
     /// The limit that the overrides added so far give these values.
@@ -169,7 +177,7 @@ impl RuleWithOverrides {
         let counted = normalizers.counted_as(&self.parsed.when.predicates, &self.parsed.per, values);
         let counted: Vec<_> = counted.iter().map(|value| Some(&**value)).collect();
         let exact = collected.exact.by_key.get(&self.keys.key(counted.iter().copied())).map(Arc::as_ref);
-        Some(&self.networks.find(&self.keys, &counted, exact, V6_PREFIX_DEFAULT)?.limit)
+        Some(&self.networks.find(&self.keys, &counted, exact, V6_CLIENT_PREFIX_MIN)?.limit)
     }
 
     /// Returns `false` if it replaces an earlier override.
@@ -211,6 +219,13 @@ impl RuleWithOverrides {
                 per.iter().zip(&forms[0]).map(|(one, value)| normalizers.as_sent(&one.attribute, value));
             forms.push(as_sent.collect());
             forms.extend(has_captures.then(|| form(predicates)));
+            if origin != Origin::File {
+                // It replaces an override that spells the address as clients do.
+                let text = |value: &[u8]| Some(network_text(value_as_network(value)?.trunc()).into_bytes());
+                forms.push(
+                    forms[0].iter().map(|value| text(value).unwrap_or_else(|| value.clone())).collect(),
+                );
+            }
             forms.dedup();
             for normal in &forms {
                 let normal: Vec<_> = normal.iter().map(|value| Some(&**value)).collect();

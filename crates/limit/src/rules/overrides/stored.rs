@@ -395,7 +395,9 @@ mod tests {
     fn a_wide_ipv6_network_takes_no_settings_from_an_address_inside_it() {
         let rules = with_override_in_file("2001:db8::7", "{ block_for: 3s }");
         assert_eq!(limit_of("2001:db8:5::/64", &rules, "2001:db8::/32").block_for(), None);
-        assert!(limit_of("2001:db8::/64", &rules, "2001:db8::/64").block_for().is_some());
+        for client in ["2001:db8::/64", "2001:db8::/56"] {
+            assert!(limit_of(client, &rules, client).block_for().is_some(), "{client}");
+        }
     }
 
     #[test]

@@ -70,7 +70,7 @@ struct Entry {
 /// An override that was found by address.
 struct Found<'a> {
     override_limit: &'a OverrideLimit,
-    /// It is the newest from the API for the client in any spelling, or for an address inside the client's network.
+    /// It was set through the API for an address inside the client's network, after any for that network itself.
     replaces_exact: bool,
     prefix_len: u8,
 }
@@ -296,8 +296,7 @@ impl Networks {
         };
         let newest = inside_from_api.filter_map(first_of).min_by_key(|(_, entry)| Reverse(entry.origin));
         let (listed, entry) = newest.or_else(|| inside.chain(around).find_map(first_of))?;
-        let replaces_exact = entry.origin != Origin::File
-            && (listed.prefix_len() > client.prefix_len() || (listed == client && host_bits(&entry) == 0));
+        let replaces_exact = entry.origin != Origin::File && listed.prefix_len() > client.prefix_len();
         Some(Found { override_limit: &entry.override_limit, replaces_exact, prefix_len: listed.prefix_len() })
     }
 }

@@ -369,4 +369,15 @@ fn a_segment_that_normalization_removes_selects_no_counter() {
     let of = |path| keys(&book, &[("path", path), ("user", "ann")]);
     assert_eq!(of("/users/bob/../../me/export"), of("/me/export"));
     assert_eq!(of("/users/bob/../../other"), of("/users/bob/export"));
+    assert_eq!(keys(&book, &[("path", "/users/bob/../../me/export")]), of("/users/bob/export"));
+}
+
+#[test]
+fn a_trailing_slash_before_the_query_of_a_url_selects_no_other_counter() {
+    let book = with(
+        "normalize: { url: [strip_trailing_slash] }",
+        "when: { url: { regex: '^https://h/files/(?<name>[^?]+)$' } }, per: [name]",
+    );
+    let of = |url| keys(&book, &[("url", url)]);
+    assert_eq!(of("https://h/files/a/?x=1"), of("https://h/files/a"));
 }
