@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 /// Executes commands on counters, in a single order.
 pub trait Authority: Send + Sync + 'static {
-    /// The default timeout, for callers without a deadline. `None` if this authority never waits.
+    /// The default timeout, for callers without a deadline. `None` if its counters are in this process, so that it waits
+    /// only for recalls.
     fn patience(&self) -> Option<Duration>;
 
     /// Decides an acquire without a request id at once, if this process can. The engine tries it before [`Self::propose`].

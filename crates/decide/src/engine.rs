@@ -218,8 +218,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         request: &'a Request<'a>,
         mut options: CheckOptions<'a>,
     ) -> Result<Answer, CheckError> {
-        // An authority that never waits decides in order anyway.
-        let turn = match options.order.filter(|_| self.authority.patience().is_some()) {
+        let turn = match options.order {
             Some(order) => Box::pin(self.await_turn(order, request, &mut options)).await,
             None => None,
         };

@@ -60,9 +60,6 @@ pub(crate) trait NodeAuthority: Authority {
     fn state_hash(&self) -> Option<u128>;
 }
 
-/// The longest wait for a caller without a deadline. It exceeds an election, so such a caller does not notice a failover.
-const TIMEOUT_MAX: Duration = Duration::from_secs(2);
-
 /// The only shard of a standalone node.
 const ONLY_SHARD: ShardId = ShardId(0);
 
@@ -179,8 +176,7 @@ impl std::fmt::Debug for ShardClock {
 
 impl Authority for LocalAuthority {
     fn patience(&self) -> Option<Duration> {
-        // It waits for recalls.
-        Some(TIMEOUT_MAX)
+        None
     }
 
     fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], _: &[LeaseSettings]) -> Option<LocalReply> {

@@ -132,8 +132,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
     pub(super) fn timing(&self, options: &CheckOptions<'_>) -> Timing {
         let (started, waited) = (Instant::now(), options.waited());
         let timeout = match self.authority.patience() {
-            // This authority never waits, so only a deadline that has already passed matters.
-            None => options.budget_left().filter(Duration::is_zero),
+            // This authority is no slower than a failure mode, so it decides for as long as the caller waits.
+            None => options.budget_left().map(decision_budget),
             Some(patience) => Some(options.budget.map_or(patience, decision_budget).saturating_sub(waited)),
         };
         let shaper_delay_max =

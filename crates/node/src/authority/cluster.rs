@@ -19,7 +19,10 @@ use leasehold_wire::peer::LeaseFlow;
 use tokio::time::Instant;
 
 use super::upstream::NodeUpstream;
-use super::{KeyCounts, NodeAuthority, TIMEOUT_MAX};
+use super::{KeyCounts, NodeAuthority};
+
+/// The longest wait for a caller without a deadline. It exceeds an election, so such a caller does not notice a failover.
+const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// The leases of a node on counters that other nodes lead.
 pub(crate) type NodeLeases = LeaseAuthority<NodeUpstream>;

@@ -219,3 +219,15 @@ async fn a_refund_does_not_exempt_the_other_descriptors_from_concurrency_rules()
     assert!(!envoy(&engine, &[refund, ("team", 1, Hits::OfRequest)]).await.is_allowed());
     assert!(envoy(&engine, &[refund, ("team", 1, Hits::Negative)]).await.is_allowed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn counters_in_this_process_decide_for_as_long_as_the_caller_waits() {
+    let engine = engine(TEN_A_DAY_PER_USER);
+    for (waited, is_degraded) in [(15, false), (20, true)] {
+        let request_id = Some(engine.request_id("d", &waited.to_string()));
+        let request = Request { request_id, ..request_with_cost(USER, 1) };
+        let options = CheckOptions::within(Some(Duration::from_millis(20)))
+            .after_waiting(Duration::from_millis(waited));
+        assert_eq!(engine.check_with(&request, options).await.unwrap().degraded, is_degraded);
+    }
+}
