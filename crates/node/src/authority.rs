@@ -61,7 +61,7 @@ pub(crate) trait NodeAuthority: Authority {
 }
 
 /// The only shard of a standalone node.
-const ONLY_SHARD: ShardId = ShardId(0);
+pub(crate) const ONLY_SHARD: ShardId = ShardId(0);
 
 /// Capacity of the queue of notices to lease holders. When it is full, the oldest are dropped.
 const NOTICES_MAX: usize = 4 << 10;

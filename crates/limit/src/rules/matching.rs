@@ -313,8 +313,11 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
             let reading = values_named(values.readings, name).find(|reading| self.accepts(name, reading));
             Some(reading.filter(|_| !self.accepts(name, normal)).unwrap_or(normal).into())
         };
-        // Any spelling's part is better than none, which could skip the rule.
+        // Any other spelling's part is better than none, which could skip the rule.
         captured.or_else(attribute).or_else(|| {
+            if values.all_spellings.len() == values.normal.len() {
+                return None;
+            }
             self.conditions.clone().find_map(|(attribute, comparison)| {
                 let part = comparison.capture(values_named(values.all_spellings, attribute), name)?;
                 Some(rule.options.normalizers.normalize_captured(attribute, name, part))

@@ -155,7 +155,9 @@ impl Normalizers {
             }
             let steps = self.steps(attribute.name);
             let readings = steps.as_url_path.then(|| path::readings(attribute.value)).flatten();
-            if steps.strip_trailing_slash {
+            let value = steps.apply(attribute.value);
+            let has_changed = *value != *attribute.value;
+            if steps.strip_trailing_slash && (has_changed || readings.is_some()) {
                 let paths = readings.iter().flat_map(|all| all.spellings.iter().chain(&all.destinations));
                 let as_read = paths.map(|path| (NormalizeSteps { as_url_path: false, ..steps }, &path[..]));
                 let forms = as_read.chain([(steps, attribute.value)]);
@@ -169,8 +171,7 @@ impl Normalizers {
                 spellings.extend(readings.spellings.iter().map(finish));
                 destinations.extend(readings.destinations.iter().map(finish));
             }
-            let value = steps.apply(attribute.value);
-            if *value != *attribute.value {
+            if has_changed {
                 let full = steps.ip.map(|_| steps.keeping_full_address().apply(attribute.value));
                 let is_new = |full: &Cow<'_, [u8]>| *full != value && **full != *attribute.value;
                 full_addresses.extend(full.filter(is_new).map(|full| (attribute.name, full)));

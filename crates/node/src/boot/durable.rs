@@ -11,12 +11,12 @@ use leasehold_control::{Command, FeatureLevels};
 use leasehold_decide::TopKeys;
 use leasehold_identity::Credentials;
 use leasehold_limit::KeySecret;
-use leasehold_model::{ShardId, Stamp};
+use leasehold_model::Stamp;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::exit_on_fatal_error;
 use super::{StartError, load_key_secret, random, shard_bounds};
-use crate::authority::{ClusterAuthority, ShardClock};
+use crate::authority::{ClusterAuthority, ONLY_SHARD, ShardClock};
 use crate::clock;
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
@@ -134,7 +134,7 @@ pub(crate) fn core(
     let rules = FileRules::load_with_data_dir(source, secret, Arc::clone(&metrics), domain, Some(data))?;
     let shard = store.clone();
     let clock =
-        ShardClock::new(move || shard.shard_time(ShardId(0)).unwrap_or_else(|| Stamp(clock::wall().0)));
+        ShardClock::new(move || shard.shard_time(ONLY_SHARD).unwrap_or_else(|| Stamp(clock::wall().0)));
     let rules = Arc::new(rules.with_clock(clock));
     let authority = ClusterAuthority::new(store, Duration::from_millis(config.intake.request_timeout_ms));
     let (rule_store, top_keys) =
