@@ -214,14 +214,19 @@ fn no_order_of_a_few_steps_exceeds_a_strict_limit() {
     }
 }
 
+/// Each call gives the seed's next number below a bound.
+fn seeded_draws(seed: u64) -> impl FnMut(u64) -> u64 {
+    let mut drawn = 0_u64;
+    move |bound| {
+        drawn += 1;
+        checksum(&[seed.to_le_bytes(), drawn.to_le_bytes()].concat()) % bound
+    }
+}
+
 #[test]
 fn strict_limits_hold_and_copies_converge_under_any_partition() {
     for seed in 0..if is_nightly() { 50_000_u64 } else { 300 } {
-        let mut drawn = 0_u64;
-        let mut below = |bound: u64| {
-            drawn += 1;
-            checksum(&[seed.to_le_bytes(), drawn.to_le_bytes()].concat()) % bound
-        };
+        let mut below = seeded_draws(seed);
         let index = |n: u64| usize::try_from(n).expect("small");
         let (regions, n) = (2 + below(4), [3, 10, 30, 120][index(below(4))]);
         let algorithms = [

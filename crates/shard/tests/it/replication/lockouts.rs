@@ -243,11 +243,7 @@ fn a_lockout_ends_if_its_charge_was_the_first_under_a_new_limit() {
 #[test]
 fn regions_agree_on_a_lockout_after_any_schedule() {
     for seed in 0..if is_nightly() { 40_000_u64 } else { 1_000 } {
-        let mut drawn = 0_u64;
-        let mut below = |bound: u64| {
-            drawn += 1;
-            checksum(&[seed.to_le_bytes(), drawn.to_le_bytes()].concat()) % bound
-        };
+        let mut below = seeded_draws(seed);
         let index = |n: u64| usize::try_from(n).expect("small");
         let mut peers = Peers::new(3, quota(10).with_block_for(HOUR), Consistency::Eventual);
         let mut open = vec![peers.open(index(below(3)), 5), peers.open(index(below(3)), 5)];
