@@ -37,6 +37,7 @@ mod reports;
 mod resets;
 mod retries;
 mod rule_changes;
+mod settlements;
 mod shapers;
 mod sidecar;
 mod spaced;

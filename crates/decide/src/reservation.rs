@@ -51,6 +51,8 @@ pub(crate) struct ReservedCounter {
     /// Its owner had not answered in time, so the charge may still be on its way.
     pub(crate) is_late: bool,
     pub(crate) key: Key,
+    /// Of a bucket: its key before a region is chosen, by which a settlement looks up its current limit.
+    pub(crate) rule_key: Option<Key>,
     /// Derives the hold's key from the counter's: see [`leasehold_shard::hold_key`].
     pub(crate) hold: u64,
     pub(crate) reserved: u64,
@@ -117,9 +119,19 @@ impl Reservation {
     fn payload(&self) -> Vec<u8> {
         let mut to = Writer(vec![FORMAT]);
         to.text(&self.domain);
-        for ReservedCounter { rule, kind, is_late, key, hold, reserved, usage_after, region, limit } in
-            &self.parts
-        {
+        for part in &self.parts {
+            let ReservedCounter {
+                rule,
+                kind,
+                is_late,
+                key,
+                rule_key,
+                hold,
+                reserved,
+                usage_after,
+                region,
+                limit,
+            } = part;
             to.text(rule);
             to.numbers([
                 index(&KINDS, kind),
@@ -131,6 +143,10 @@ impl Reservation {
                 *usage_after,
                 region.map_or(0, |id| u64::from(id) + 1),
             ]);
+            match rule_key {
+                None => to.numbers([0]),
+                Some(key) => to.numbers([1, key.high, key.low]),
+            }
             to.limit(limit);
         }
         to.0
@@ -150,6 +166,11 @@ impl Reservation {
                 reserved: from.number()?,
                 usage_after: from.number()?,
                 region: from.number::<u64>()?.checked_sub(1).map(u32::try_from).transpose().ok()?,
+                rule_key: if from.one_of(&[false, true])? {
+                    Some(Key { high: from.number()?, low: from.number()? })
+                } else {
+                    None
+                },
                 limit: from.limit()?,
             });
         }

@@ -149,7 +149,7 @@ impl Shard {
             self.record_refusal(refusal, limits, at);
         }
         for demand in acquire.demands.iter().filter(|_| evaluated.has_holds) {
-            demand.spec(limits).and_then(|spec| self.apply_to_reservation(demand, spec, at));
+            self.apply_to_reservation(limits, demand, &acquire.demands, at);
         }
         // Buckets with a new reservation start to record what is credited to them, so that settling returns
         // only what is left of its own charge.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_limit::Decision;
 use leasehold_limit::rules::Scope;
+use leasehold_limit::{Decision, TokenRequest};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -15,8 +15,15 @@ use super::{Engine, overloaded};
 use crate::deadline::{CallResult, Deadline};
 use crate::{Authority, CheckError, Host, LeaseSettings, Proposal, settlement_retry};
 
-/// The demand's index of its limit is set when it is sent.
-pub(super) type OwnerDemand = (Demand, LimitSpec, Scope);
+#[derive(Clone)]
+pub(super) struct OwnerDemand {
+    /// The index of its limit is set when it is sent.
+    pub(super) demand: Demand,
+    pub(super) spec: LimitSpec,
+    pub(super) scope: Scope,
+    /// Of a settlement, if the limit has changed since its reservation. It is sent as a further demand, which settles nothing.
+    pub(super) current_limit: Option<LimitSpec>,
+}
 
 /// What [`Engine::apply_again`] does if an owner is unavailable.
 #[derive(Clone, Copy, Debug)]
@@ -33,14 +40,16 @@ pub(super) async fn call_owners(
     demands: &[OwnerDemand],
     deadline: Deadline,
 ) -> Result<Vec<Decision>, CheckError> {
-    let Some((first, ..)) = demands.first() else { return Ok(Vec::new()) };
+    let Some(OwnerDemand { demand: first, .. }) = demands.first() else { return Ok(Vec::new()) };
+    let current_limits = demands.iter().filter_map(|one| {
+        Some((Demand { ask: TokenRequest::PEEK, ..one.demand }, one.current_limit.as_ref()?, one.scope))
+    });
+    let sent = demands.iter().map(|one| (one.demand, &one.spec, one.scope)).chain(current_limits);
     // A node redirects a sidecar's global counters to their regional copies, so the scope must be right.
-    let terms: Vec<_> = demands.iter().map(|&(.., scope)| LeaseSettings::owner_only(scope)).collect();
-    let (demands, limits): (Vec<_>, Vec<_>) = (0..)
-        .zip(demands)
-        .map(|(limit, (demand, spec, _))| (Demand { limit, ..*demand }, spec.clone()))
-        .unzip();
-    let acquire = Acquire { id: None, remember_denial: true, demands };
+    let terms: Vec<_> = sent.clone().map(|(.., scope)| LeaseSettings::owner_only(scope)).collect();
+    let (sent, limits): (Vec<_>, Vec<_>) =
+        (0..).zip(sent).map(|(limit, (demand, spec, _))| (Demand { limit, ..demand }, spec.clone())).unzip();
+    let acquire = Acquire { id: None, remember_denial: true, demands: sent };
     let result = if first.ask.is_peek() {
         deadline.call(|| authority.preview(&limits, &terms, &acquire, deadline.0)).await?
     } else {
@@ -51,7 +60,7 @@ pub(super) async fn call_owners(
         return Err(overloaded("the counter's owner is unavailable; it is safe to retry"));
     };
     match proposed.reply {
-        Reply::Acquired(acquired) => Ok(acquired.decisions),
+        Reply::Acquired(acquired) => Ok(acquired.decisions.into_iter().take(demands.len()).collect()),
         Reply::Refused(Refusal::Malformed) | Reply::Refunded(_) | Reply::Reset(_) | Reply::Leased(_) => {
             Err(needs_upgrade())
         }

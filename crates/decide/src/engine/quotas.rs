@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use leasehold_limit::check::Request;
 use leasehold_limit::late::GRACE;
-use leasehold_limit::rules::{Matched, Rule, Scope};
-use leasehold_limit::{Consistency, Decision, DomainSecret, Limit, Operation, RegionCopy, TokenRequest};
+use leasehold_limit::rules::{Domain, Matched, Rule, RuleBook, Scope};
+use leasehold_limit::{Consistency, Decision, Limit, Operation, RegionCopy, State, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
 use tokio::time::{Instant, timeout};
 
 use super::owners::{IfUnavailable, OwnerDemand, apply, call_owners};
 use super::{Engine, require_domain, require_rule};
-use crate::plan::{CallerLimits, KEEP_STORED_LIMIT};
+use crate::plan::{CallerLimits, KEEP_STORED_LIMIT, with_commit_mode};
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
 use crate::reservation::{Kind, ReservedCounter};
 use crate::{
-    Authority, CheckError, CheckOptions, Decider as _, Host, Readiness, Region, Reservation, RuleUsage,
-    Settlement, bounds,
+    Active, Authority, CheckError, CheckOptions, Decider as _, Host, Readiness, Region, Reservation,
+    RuleUsage, Settlement, bounds,
 };
 
 /// The pauses between attempts on counters that a change of the regions has moved. A reservation that was made during the
@@ -111,7 +111,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if reservation.is_unsigned() {
             return Ok(reservation.parts.iter().filter_map(operation).map(|_| false).collect());
         }
-        let demands = demands_for(&reservation.parts, operation, &domain.secret, active.region.as_ref());
+        let demands = demands_for(&reservation.parts, operation, domain, &active);
         let deadline = self.timing(&CheckOptions::within(budget)).deadline;
         let were_open = apply(&*self.authority, &demands, deadline).await;
         for (credit, was_open) in local_credits.iter().zip(were_open.iter().flatten()) {
@@ -174,16 +174,17 @@ impl<A: Authority, H: Host> Engine<A, H> {
             let is_charged_otherwise =
                 matched.fixed(0).is_some() || (rule.caller_limit() && sent.get(&rule.name).is_none());
             let version = if is_charged_otherwise { KEEP_STORED_LIMIT } else { book.version };
-            Some((
-                Demand { key, limit: 0, ask: TokenRequest::PEEK, shadow: rule.shadow },
-                LimitSpec {
+            Some(OwnerDemand {
+                demand: Demand { key, limit: 0, ask: TokenRequest::PEEK, shadow: rule.shadow },
+                spec: LimitSpec {
                     tenant: rule.tenant,
                     version,
                     since: book.since_of(request.domain, matched),
-                    limit: crate::plan::with_commit_mode(rule, limit).with_operation(Operation::Inspect),
+                    limit: with_commit_mode(rule, limit).with_operation(Operation::Inspect),
                 },
-                rule.scope,
-            ))
+                scope: rule.scope,
+                current_limit: None,
+            })
         });
         let demands: Vec<_> = demands.collect();
         let (deadline, mut decisions) = (self.timing(&options).deadline, Vec::new());
@@ -199,29 +200,52 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 }
 
-pub(super) fn demands_for(
+pub(super) fn demands_for<M>(
     parts: &[ReservedCounter],
     operation: impl Fn(&ReservedCounter) -> Option<Operation>,
-    secret: &DomainSecret,
-    region: Option<&Region>,
+    domain: &Domain,
+    Active { book, region, .. }: &Active<M>,
 ) -> Vec<OwnerDemand> {
     let demands = parts.iter().filter_map(|part| {
-        let (key, limit) = current_counter(region, part).unwrap_or_else(|| (part.key, part.limit.clone()));
+        let (key, limit) =
+            current_counter(region.as_ref(), part).unwrap_or_else(|| (part.key, part.limit.clone()));
         let spec = LimitSpec {
-            tenant: secret.tenant(),
+            tenant: domain.secret.tenant(),
             version: KEEP_STORED_LIMIT,
             since: Stamp::ZERO,
             limit: limit.with_operation(operation(part)?),
         };
         // Settling reads these two numbers from the demand; they are no range.
         let ask = TokenRequest { min: part.reserved, max: part.usage_after };
-        Some((
-            Demand { key, limit: 0, ask, shadow: false },
-            spec,
-            if part.region.is_some() { Scope::Region } else { Scope::Global },
-        ))
+        let scope = if part.region.is_some() { Scope::Region } else { Scope::Global };
+        let current_limit = current_limit(book, domain, part, &spec.limit);
+        Some(OwnerDemand { demand: Demand { key, limit: 0, ask, shadow: false }, spec, scope, current_limit })
     });
     demands.collect()
+}
+
+/// The limit that a check would now send for the bucket that is settled under `settling`. `None` if it is the
+/// reservation's, or the rules do not tell.
+fn current_limit(
+    book: &RuleBook,
+    domain: &Domain,
+    part: &ReservedCounter,
+    settling: &Limit,
+) -> Option<LimitSpec> {
+    let key = part.rule_key?;
+    let rule = domain.rules.iter().find(|rule| rule.name == part.rule)?;
+    let matched = Rule::of_key(rule, key).filter(|matched| matched.fixed(0).is_none())?;
+    let (limit, copy) = (with_commit_mode(rule, Limit::clone(matched.owner())), settling.region_copy());
+    let has_same_counter = matches!(limit.fresh(), State::Bucket(_))
+        && (rule.scope == Scope::Region) == part.region.is_some()
+        && copy.is_none_or(|copy| Some(copy.consistency()) == rule.consistency(&limit));
+    let limit = copy.into_iter().fold(limit.stored(), Limit::with_region_copy);
+    (has_same_counter && !limit.has_same_parameters(settling)).then(|| LimitSpec {
+        tenant: rule.tenant,
+        version: book.version,
+        since: book.since_of(&domain.name, &matched),
+        limit: limit.with_operation(settling.operation()),
+    })
 }
 
 pub(super) fn needs_upgrade() -> CheckError {

@@ -8,9 +8,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_limit::Decision;
 use leasehold_limit::check::{Answer, Request, RuleAnswer, Verdict};
 use leasehold_limit::late::GRACE;
-use leasehold_limit::{Decision, DomainSecret};
+use leasehold_limit::rules::Domain;
 use leasehold_model::Key;
 use scopeguard::ScopeGuard;
 use tokio::runtime::Handle;
@@ -20,7 +21,7 @@ use super::Engine;
 use super::owners::IfUnavailable;
 use super::quotas::demands_for;
 use crate::deadline::Deadline;
-use crate::plan::Plan;
+use crate::plan::Planner;
 use crate::reservation::{ReservedCounter, nonce_of};
 use crate::{Active, Authority, CheckError, CheckOptions, Host, Reservation, Reserved, bounds};
 
@@ -66,7 +67,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         let parts = pending.parts(&answer)?;
         let reservation = (!options.reserves_only_slots || !parts.is_empty())
-            .then(|| Reservation::new(request.domain, parts, pending.secret()));
+            .then(|| Reservation::new(request.domain, parts, pending.domain().map(|domain| &domain.secret)));
         Ok(Reserved { answer, reservation })
     }
 }
@@ -139,13 +140,15 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
     }
 
     fn keys_with_open_breaker(&self) -> Vec<Key> {
-        let Some(Ok(plan)) = self.engine.breaker.is_probing().then(|| self.plan()) else { return Vec::new() };
+        let Some(Ok(plan)) = self.engine.breaker.is_probing().then(|| self.planner().plan()) else {
+            return Vec::new();
+        };
         let keys = plan.demands().iter().map(|demand| demand.key);
         keys.filter(|&key| self.engine.is_breaker_open(key, self.deadline, Instant::now())).collect()
     }
 
     fn cancel_undecided(&self) {
-        let (Ok(plan), Ok(_)) = (self.plan(), Handle::try_current()) else { return };
+        let (Ok(plan), Ok(_)) = (self.planner().plan(), Handle::try_current()) else { return };
         self.cancel(&plan.into_answer(), &|_| true);
     }
 
@@ -166,29 +169,29 @@ impl<'a, A: Authority, H: Host> PendingReservation<'a, A, H> {
         if self.request.request_id.is_some() {
             return;
         }
-        let (Ok(parts), Some(secret)) = (self.parts(answer), self.secret()) else { return };
+        let (Ok(parts), Some(domain)) = (self.parts(answer), self.domain()) else { return };
         let settle = |part: &ReservedCounter| may_be_charged(part).then(|| part.settlement(Some(0)));
-        let demands = demands_for(&parts, settle, secret, self.active.region.as_ref());
+        let demands = demands_for(&parts, settle, domain, &self.active);
         // An attempt may overtake the reservation until that is past its deadline.
         let in_flight = self.deadline.0.map(|_| self.deadline.left(Instant::now()).min(IN_FLIGHT_MAX));
         let pauses = [Duration::ZERO, GRACE].into_iter().chain(in_flight.filter(|left| !left.is_zero()));
         self.engine.apply_again(demands, &[], pauses.collect(), IfUnavailable::Retry);
     }
 
-    fn plan(&self) -> Result<Plan, CheckError> {
+    fn planner(&self) -> Planner<'_> {
         let Self { engine, active, request, options, .. } = self;
-        engine.planner(active, request, options, engine.timing(options)).plan()
+        engine.planner(active, request, options, engine.timing(options))
     }
 
     fn parts(&self, answer: &Answer) -> Result<Vec<ReservedCounter>, CheckError> {
-        Ok(self.plan()?.reserved_parts(answer, self.active.region.as_ref()))
+        let planner = self.planner();
+        Ok(planner.plan()?.reserved_parts(answer, &planner))
     }
 
     /// `None` if no owner has the domain's counters.
-    fn secret(&self) -> Option<&DomainSecret> {
+    fn domain(&self) -> Option<&Domain> {
         let book = &self.active.book;
-        let domain = book.domains.get(self.request.domain).filter(|_| !self.engine.host.is_offline(book));
-        domain.map(|domain| &domain.secret)
+        book.domains.get(self.request.domain).filter(|_| !self.engine.host.is_offline(book))
     }
 }
 

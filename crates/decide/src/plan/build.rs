@@ -139,7 +139,7 @@ impl Planner<'_> {
         Ok(plan)
     }
 
-    fn matching(&self, index: usize) -> Vec<Matched> {
+    pub(super) fn matching(&self, index: usize) -> Vec<Matched> {
         let (domain, descriptor) = (self.request.domain, &self.request.descriptors[index]);
         let mut matches = self.book.matching(domain, &descriptor.attributes).unwrap_or_default();
         if let Some(limit) = &descriptor.limit_override {

@@ -8,11 +8,11 @@ use std::time::Duration;
 use leasehold_limit::check::{Answer, Source};
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{OnUnavailable, Rule, Scope};
-use leasehold_limit::{Decision, TokenRequest};
+use leasehold_limit::{Decision, State, TokenRequest};
 use leasehold_model::Nanos;
 use leasehold_shard::{Demand, hold_key};
 
-use super::{AnswerPosition, Plan};
+use super::{AnswerPosition, Plan, Planner};
 use crate::reservation::{Kind, ReservedCounter};
 use crate::{LeaseSettings, Region};
 
@@ -77,7 +77,7 @@ impl Plan {
     }
 
     /// What the request reserved of each counter. Call it on a rebuilt plan: getting `answer` consumed the demands.
-    pub(crate) fn reserved_parts(&self, answer: &Answer, region: Option<&Region>) -> Vec<ReservedCounter> {
+    pub(crate) fn reserved_parts(&self, answer: &Answer, planner: &Planner<'_>) -> Vec<ReservedCounter> {
         let parts = self.holds().filter_map(|(index, position, hold)| {
             let demand = &self.demands[index];
             let limit = &demand.spec(&self.limits)?.limit;
@@ -100,15 +100,20 @@ impl Plan {
                 .map_or(0, |decision| limit.usage_after(decision))
                 .saturating_sub(self.cost_after(index, position))
                 .max(position.cost);
+            let rule_key = || {
+                let matches = planner.matching(position.descriptor);
+                matches.iter().find(|one| one.rule.name == matched.rule.name)?.key
+            };
             Some(ReservedCounter {
                 rule: Arc::clone(&matched.rule.name),
                 kind,
                 is_late: decision.is_none(),
                 key: demand.key,
+                rule_key: matches!(limit.fresh(), State::Bucket(_)).then(rule_key).flatten(),
                 hold: hold.get(),
                 reserved: position.cost,
                 usage_after,
-                region: (matched.rule.scope == Scope::Region).then(|| region.map_or(0, Region::id)),
+                region: (matched.rule.scope == Scope::Region).then(|| planner.region.map_or(0, Region::id)),
                 // Settling brings its own operation, so keep only what a counter stores of its limit.
                 limit: limit.stored(),
             })

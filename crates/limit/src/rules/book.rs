@@ -11,6 +11,7 @@ use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 use super::file::domain_position;
 use super::limit_fields::{is_blocked, is_unlimited};
 use super::options::Lookup;
+use super::overrides::OverrideTable;
 use super::{Domain, Escrow, Rule, RuleError};
 use crate::check::Attribute;
 use crate::{Decision, Limit, RetryAfter};
@@ -84,6 +85,26 @@ impl RuleBook {
                 rules.iter().filter_map(|rule| Rule::test(rule, values).ok()).collect()
             }),
         })
+    }
+}
+
+impl Rule {
+    /// The match that has the counter `key`. `None` if its limit may depend on more than that: on an address, or on the caller.
+    #[must_use]
+    pub fn of_key(rule: &Arc<Self>, key: Key) -> Option<Matched> {
+        let table = rule.options.overrides.as_ref();
+        if table.is_some_and(OverrideTable::has_networks) {
+            return None;
+        }
+        let found = table.and_then(|table| table.find(&rule.keys, key, &[]));
+        let (limit, escrow) = found.map_or((&rule.limit, &rule.escrow), |one| (&one.limit, &one.escrow));
+        let matched = Matched {
+            rule: Arc::clone(rule),
+            limit: Arc::clone(limit),
+            escrow: escrow.clone(),
+            key: Some(key),
+        };
+        (!rule.caller_limit() || !matched.has_default_numbers()).then_some(matched)
     }
 }
 

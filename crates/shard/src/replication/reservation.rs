@@ -9,11 +9,14 @@ use std::mem::discriminant;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use leasehold_limit::{Algorithm, CommitMode, Consistency, Decision, Limit, Operation, RegionCopy, State};
+use leasehold_limit::{
+    Algorithm, BucketState, CommitMode, Consistency, Decision, Limit, Operation, RegionCopy, State,
+};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
 use super::dated_credit::Usage;
 use super::event::{Change, Charge};
+use crate::lockout::lockable_keys;
 use crate::{Acquired, Demand, LimitSpec, Refund, RefundItem, Shard};
 
 /// Derives the key of the log of a bucket's recent credits.
@@ -52,6 +55,11 @@ impl Demand {
         });
         self.shadow && is_hold(self) && counters.all(|(_, decision)| decision.granted == 0)
     }
+}
+
+/// Whether a settling demand only states its bucket's current limit.
+fn is_current_limit(demand: &Demand, spec: &LimitSpec) -> bool {
+    demand.ask.is_peek() && spec.version > RulesVersion(0)
 }
 
 impl LimitSpec {
@@ -98,13 +106,23 @@ impl Shard {
     }
 
     /// Applies a demand that settles or renews. Any other is ignored.
+    ///
+    /// Its limit is the reservation's. After a change of the rules, one of `all` demands has the bucket's current limit, and
+    /// no tokens.
     pub(crate) fn apply_to_reservation(
         &mut self,
+        limits: &[LimitSpec],
         demand: &Demand,
-        spec: &LimitSpec,
+        all: &[Demand],
         at: Stamp,
     ) -> Option<()> {
+        let spec = demand.spec(limits).filter(|spec| !is_current_limit(demand, spec))?;
         let (key, operation) = (demand.key, spec.limit.operation());
+        let current = all.iter().filter(|other| other.key == key).find_map(|other| {
+            other
+                .spec(limits)
+                .filter(|spec| spec.limit.operation() == operation && is_current_limit(other, spec))
+        });
         let (hold, charged_at) = (hold_key(key, operation.hold()?), self.reserved_at(key, spec, at)?);
         let (spec, hold_spec) = (Arc::new(spec.clone()), self.stored_spec(hold)?);
         // Two regions may both have applied a retried reservation.
@@ -115,17 +133,25 @@ impl Shard {
                 self.drop_counter(hold);
             }
             // `ask.min` is the reserved estimate, and `cost` the true one.
-            if cost > demand.ask.min {
-                self.charge_and_export(key, &spec, Usage { at, units: cost - demand.ask.min }, at, at);
-            } else if cost < demand.ask.min && self.still_counts(key, &spec, charged_at, at) {
-                self.release(demand, &spec, demand.ask.min - cost, charged_at, at);
+            let (estimate, unused) = (demand.ask.min, demand.ask.min.saturating_sub(cost));
+            // Tokens that had refilled before a lockout did not cause it.
+            let locked_at = lockable_keys(key).into_iter().filter_map(|key| self.lockout_start(key)).max();
+            let refilled = locked_at.and_then(|locked_at| spec.limit.refill_in(locked_at.since(charged_at)));
+            let in_vain = refilled.map_or(0, |refilled| {
+                unused.saturating_sub(demand.ask.max.max(estimate).saturating_sub(refilled))
+            });
+            if cost > estimate {
+                let spec = current.map_or_else(|| Arc::clone(&spec), |current| Arc::new(current.clone()));
+                self.charge_and_export(key, &spec, Usage { at, units: cost - estimate }, at, at);
+            } else if unused > 0 && self.still_counts(key, &spec, charged_at, at) {
+                self.release(demand, (&spec, current), unused, charged_at, at);
             }
             if !self.was_reset_since(key, charged_at) {
-                let counted = charged_at..spec.limit.charge_expiry(demand.ask.min, charged_at);
-                self.correct_lockouts(key, (demand.ask.min, cost), &counted, at);
+                let counted = charged_at..spec.limit.charge_expiry(estimate, charged_at);
+                self.correct_lockouts(key, (estimate, cost + in_vain), &counted, at);
             }
         } else {
-            self.release(demand, &spec, 1, charged_at, at);
+            self.release(demand, (&spec, None), 1, charged_at, at);
             self.charge_and_export(key, &spec, Usage { at, units: 1 }, at, at);
             self.charge_and_export(hold, &hold_spec, Usage { at, units: 1 }, at, at);
         }
@@ -167,18 +193,23 @@ impl Shard {
     fn release(
         &mut self,
         &Demand { key, ask, .. }: &Demand,
-        spec: &Arc<LimitSpec>,
+        (spec, current): (&Arc<LimitSpec>, Option<&LimitSpec>),
         unused: u64,
         charged_at: Stamp,
         at: Stamp,
     ) {
-        let refill = |spec: &LimitSpec| spec.limit.refill_in(at.since(charged_at));
-        let Some(refilled) = refill(spec).max(self.stored_spec(key).as_deref().and_then(refill)) else {
+        let stored = self.stored_spec(key);
+        let change = current.and_then(|current| Some((current, self.store_change(key, current, at)?)));
+        let changed_at = change.map_or(at, |(_, changed_at)| changed_at.max(charged_at));
+        let refill = |spec: &LimitSpec| spec.limit.refill_in(changed_at.since(charged_at));
+        let Some(refilled) = refill(spec).max(stored.as_deref().and_then(refill)) else {
             let units = self.change_counter(key, spec, at, |limit, state, out| {
                 limit.roll_back(state, at, unused, charged_at, out)
             });
             return self.export(key, spec, at, Change::Rollback { units, charged_at });
         };
+        let since_change = change.and_then(|(current, _)| current.limit.refill_in(at.since(changed_at)));
+        let refilled = refilled.saturating_add(since_change.unwrap_or(0));
         // A bucket is credited no more than its lowest usage since the reservation, because refill and other credits have
         // already returned the rest. `ask.max` is its usage right after the reservation, and `ask.min` the estimate.
         let lowest = ask
@@ -201,12 +232,26 @@ impl Shard {
         });
         let units = self.credit(key, spec, unused - clipped, at);
         self.log_credit_for_reservations(key, spec, units, at);
+        // The peers convert their copies too.
+        let converted_to = change.map(|(current, _)| Arc::new(current.clone()));
         self.export(
             key,
-            spec,
+            converted_to.as_ref().unwrap_or(spec),
             at,
             Change::Credit { units, reserved_at: Some(charged_at), made_after: Nanos::ZERO },
         );
+    }
+
+    /// Converts a bucket that is stored under an earlier limit than `current`. Returns from when it has refilled under that one.
+    fn store_change(&mut self, key: Key, current: &LimitSpec, at: Stamp) -> Option<Stamp> {
+        let counter = self.table.get(key)?;
+        let stored = &self.limits.get(counter.limit).spec;
+        let &State::Bucket(BucketState { at: charged_at, .. }) = counter.state.get() else { return None };
+        if stored.version >= current.version || stored.limit.has_same_parameters(&current.limit) {
+            return None;
+        }
+        self.change_counter(key, current, at, |_, _, _| ());
+        Some(current.since.max(charged_at).min(at))
     }
 
     /// Starts the log of credits for each bucket in which a new reservation waits for earlier usage to refill.

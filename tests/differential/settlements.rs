@@ -1,0 +1,83 @@
+//! Reservations that are settled after their key's limit has changed, or its bucket has refilled.
+
+use crate::quotas::{everywhere, reserve, settle};
+use crate::world::{Call, World, pause};
+
+/// As each process sees it, a second later.
+async fn assert_used(world: &World, expected: u64, tolerance: u64) {
+    pause(1_000).await;
+    for process in &world.processes {
+        let used = Call::check("a", 0).used(process).await[0].0;
+        assert!(used.abs_diff(expected) <= tolerance, "{used} used, not {expected}");
+    }
+}
+
+#[test]
+fn a_cost_above_the_estimate_keeps_the_refill_of_a_raised_limit() {
+    everywhere(&["limit: 1000/day, burst: 1000"], async |world| {
+        let open = reserve(world, 1_000).await.unwrap();
+        pause(1_000).await;
+        world.set_override("a", "60/min");
+        pause(600_000).await;
+        settle(world, &open, 1_100).await;
+        assert_used(world, 500, 4).await;
+    });
+}
+
+#[test]
+fn a_cost_above_the_estimate_does_not_refill_at_a_rate_that_was_lowered() {
+    everywhere(&["limit: 60/min, burst: 1000"], async |world| {
+        let open = reserve(world, 1_000).await.unwrap();
+        world.set_override("a", "1000/day");
+        pause(300_000).await;
+        settle(world, &open, 1_100).await;
+        assert_used(world, 1_096, 4).await;
+    });
+}
+
+#[test]
+fn a_cancellation_leaves_other_usage_to_refill_at_the_current_rate() {
+    for (before, after, used) in [("6/min", "60/min", 600), ("60/min", "6/min", 800)] {
+        everywhere(&[&format!("limit: {before}, burst: 1000")], async |world| {
+            let open = reserve(world, 200).await.unwrap();
+            assert!(world.send(0, &Call::check("a", 800)).await.is_allowed());
+            world.set_override("a", after);
+            pause(400_000).await;
+            settle(world, &open, 0).await;
+            // The refill of the reserved tokens is not credited again, whichever usage it has taken.
+            assert_used(world, used, 4).await;
+        });
+    }
+}
+
+#[test]
+fn a_lockout_stays_if_the_unused_tokens_had_refilled_before_it() {
+    for (refused_cost, stays_locked) in [(5, false), (50, true)] {
+        everywhere(&["limit: 60/min, burst: 100, block_for: 1h"], async |world| {
+            let open = reserve(world, 100).await.unwrap();
+            pause(90_000).await;
+            assert!(world.send(0, &Call::check("a", 90)).await.is_allowed());
+            assert!(!world.send(0, &Call::check("a", refused_cost)).await.is_allowed());
+            pause(20_000).await;
+            settle(world, &open, 0).await;
+            pause(1_000).await;
+            for process in &world.processes {
+                assert_eq!(Call::check("a", 0).used(process).await[0].2, stays_locked, "{refused_cost}");
+            }
+        });
+    }
+}
+
+#[test]
+fn every_region_credits_the_same_after_a_lower_burst() {
+    everywhere(&["limit: 1000/day"], async |world| {
+        assert!(world.send(0, &Call::check("a", 150)).await.is_allowed());
+        pause(1_000).await;
+        let open = reserve(world, 400).await.unwrap();
+        pause(1_000).await;
+        world.set_override("a", "200/day");
+        pause(1_000).await;
+        settle(world, &open, 10).await;
+        assert_used(world, 160, 0).await;
+    });
+}
