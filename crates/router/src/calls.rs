@@ -271,8 +271,11 @@ impl Calls {
         let (attempt, failed) = classify(&response, &flight, self.node, now);
         let is_remote = flight.to != self.node;
         self.queue(flight.group, flight.kind).messages -= usize::from(flight.is_batch);
+        let mut has_new_hint = false;
         if let Some(attempt) = attempt.filter(|_| is_remote) {
-            self.group(flight.group).route.record_attempt(flight.to, attempt, now);
+            let route = &mut self.group(flight.group).route;
+            route.record_attempt(flight.to, attempt, now);
+            has_new_hint = failed == Some(AttemptError::NotLeader) && route.has_usable_hint(now);
         }
         let control = if let Response::Control(reply) = response { Some(reply) } else { None };
         let mut replies =
@@ -281,7 +284,9 @@ impl Calls {
             let replies: Vec<_> = replies.by_ref().take(if flight.is_batch { commands } else { 1 }).collect();
             let Some(call) = self.remove(id) else { continue };
             if let Some(failed) = failed {
-                self.attempt_failed(id, call, failed, true, now);
+                // The first attempt may only have had a stale hint.
+                let retries_at_once = has_new_hint || call.attempts == 0;
+                self.attempt_failed(id, call, failed, retries_at_once, now);
             } else if call.kind.is_urgent() && replies == [late::SEND_AGAIN] {
                 let had_unknown_outcome = call.had_unknown_outcome
                     || matches!(&call.request, Request::Commands(batch) if late::may_stay_queued(&batch.limits));
@@ -425,13 +430,12 @@ impl Calls {
         Some(Message { id, to, group, request, timeout, traces })
     }
 
-    /// `was_sent`: there was a node to try.
     fn attempt_failed(
         &mut self,
         id: CallId,
         mut call: Call,
         failed: AttemptError,
-        was_sent: bool,
+        retries_at_once: bool,
         now: Time,
     ) {
         (call.attempts, call.state) = (call.attempts + 1, State::Queued);
@@ -449,9 +453,7 @@ impl Calls {
             }
             AttemptError::Unknown | AttemptError::NotLeader => {}
         }
-        // The first attempt may only have had a stale hint.
-        let pause =
-            if was_sent && call.attempts == 1 { Duration::ZERO } else { self.pause(id, call.attempts) };
+        let pause = if retries_at_once { Duration::ZERO } else { self.pause(id, call.attempts) };
         call.state = State::Paused(now + pause);
         self.calls.insert(id, call.due(), call);
     }

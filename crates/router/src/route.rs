@@ -80,6 +80,7 @@ impl Route {
         self.avoided.retain(|_, until| *until > now);
         if std::mem::replace(&mut self.followed, followed) != followed {
             self.followed_is_stale = false;
+            self.avoided.retain(|&node, _| Some(node) != followed);
         }
         let newer = self.last_leader.filter(|_| self.followed_is_stale);
         let candidates = newer.into_iter().chain(followed).chain(self.last_leader).chain(others);
@@ -87,6 +88,11 @@ impl Route {
             self.late.get(&node).is_some_and(|&(first, last)| last.since(first) >= self.timeout(node))
         };
         candidates.filter(|node| !self.avoided.contains_key(node)).min_by_key(is_long_late)
+    }
+
+    /// Whether the last response has named a leader that is not being skipped.
+    pub(crate) fn has_usable_hint(&self, now: Time) -> bool {
+        self.last_leader.is_some_and(|node| self.avoided.get(&node).is_none_or(|&until| until <= now))
     }
 
     /// The leader according to the last response.

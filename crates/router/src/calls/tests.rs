@@ -219,6 +219,19 @@ fn a_redirect_is_followed_at_once_and_later_failures_after_a_pause() {
 }
 
 #[test]
+fn a_later_redirect_is_followed_at_once_unless_it_names_a_node_that_has_just_failed() {
+    for (hint, expected) in [(4, vec![NodeId(4)]), (2, vec![])] {
+        let mut node = Node::new();
+        let _call = node.start(1);
+        let first = node.poll().remove(0);
+        node.respond(&first, Response::Unreachable { sent: false });
+        let second = node.poll().remove(0);
+        node.respond(&second, Response::Failed(AttemptError::NotLeader, Some(NodeId(hint))));
+        assert_eq!(node.poll().iter().map(|message| message.to).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
 fn after_an_unknown_outcome_no_error_promises_that_nothing_was_done() {
     let wrong_count = Response::Replies(Vec::new());
     for unknown in [Response::TimedOut, Response::Unreachable { sent: true }, wrong_count] {

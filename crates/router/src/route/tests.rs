@@ -137,3 +137,13 @@ fn a_distant_leader_is_taken_for_silent_only_once() {
     route.record_attempt(NodeId(1), Attempt::Answered { latency: Some(ms(240)) }, Time(0));
     assert_eq!(route.timeout(NodeId(1)), ms(960));
 }
+
+#[test]
+fn a_node_that_has_won_an_election_is_no_longer_passed_over() {
+    let (mut route, now) = (Route::default(), Time(0));
+    assert_eq!(pick(&mut route, now), Some(1));
+    route.record_attempt(NodeId(1), Attempt::Redirected { hint: None }, now);
+    assert_eq!(route.pick(Some(NodeId(1)), ALL, now), Some(NodeId(1)));
+    route.record_attempt(NodeId(1), Attempt::Redirected { hint: None }, now);
+    assert_eq!(route.pick(Some(NodeId(1)), ALL, now), Some(NodeId(2)));
+}
