@@ -67,7 +67,7 @@ async fn send_heartbeats(groups: &[Arc<Group>]) {
 }
 
 /// Starts a pre-vote if one is due, and returns when the next is.
-fn tick_election(group: &Arc<Group>, relayed: &[NodeId], now: Stamp) -> Option<Stamp> {
+pub(super) fn tick_election(group: &Arc<Group>, relayed: &[NodeId], now: Stamp) -> Option<Stamp> {
     let mut election = group.election.lock();
     if group.leads() {
         // A follower has lost entries that it acknowledged, which openraft cannot handle within a term.
@@ -80,7 +80,12 @@ fn tick_election(group: &Arc<Group>, relayed: &[NodeId], now: Stamp) -> Option<S
         election.record_leader_contact(now);
         return None;
     }
+    let due = election.due();
     election.record_leader_contact(group.leader_lease.last_leader_contact());
+    // A leader's last append can be synced after its connection has broken.
+    if election.due() != due && group.leader().is_some_and(|leader| !group.transport.is_connected(leader)) {
+        election.leader_lost(now);
+    }
     if election.start_pre_vote(now) {
         let group = Arc::clone(group);
         leasehold_task::spawn(async move { campaign(&group).await });

@@ -83,21 +83,37 @@ impl Runner {
         release: Release,
     ) -> Result<(), TransferError> {
         let group = self.0.group(group).ok_or(TransferError::NoGroup)?;
-        let Some(term) = group.term_led().filter(|_| group.serves(clock::now())) else {
-            return Err(TransferError::NotLeader { hint: group.leader_hint() });
+        let serving_term = || {
+            let term = group.term_led().filter(|_| group.serves(clock::now()));
+            term.ok_or_else(|| TransferError::NotLeader { hint: group.leader_hint() })
         };
+        serving_term()?;
         if to.0 == group.me || !group.voter_sets().iter().all(|voters| voters.contains(&to.0)) {
             return Err(TransferError::NotVoter);
         }
-        if !group.begin_handover(to) {
-            return Err(TransferError::Busy);
-        }
-        let _resume = Resume(Arc::clone(&group));
-        match timeout(within, complete_handover(&group, term, to, release)).await {
-            Ok(Some(leader)) if leader != to => Err(TransferError::NotLeader { hint: Some(leader) }),
-            Ok(_) => Ok(()),
-            Err(_) => Err(TransferError::Deadline),
-        }
+        let hand_over = async {
+            // A successor that has stalled is found out while this node still serves.
+            let last = group.last_log();
+            await_progress(&group, within / 2, |metrics| has_matched(metrics, to, last)).await?;
+            let term = serving_term()?;
+            if !group.begin_handover(to) {
+                return Err(TransferError::Busy);
+            }
+            let _resume = Resume(Arc::clone(&group));
+            // Proposals in flight get their answers first, so that no caller is left with an unknown outcome.
+            let _drained = group.proposal_permits.acquire_many(PROPOSALS_MAX).await;
+            // A longer pause would cause an election.
+            let pause_max = Duration::from_nanos(group.leader_lease.duration().0 / 2)
+                + group.transport.round_trip(to).unwrap_or_default();
+            await_progress(&group, pause_max, |metrics| has_matched(metrics, to, metrics.last_log)).await?;
+            match complete_handover(&group, term, to, release).await {
+                Some(leader) if leader != to => {
+                    Err(TransferError::NotLeader { hint: Some(leader).filter(|leader| leader.0 != group.me) })
+                }
+                Some(_) | None => Ok(()),
+            }
+        };
+        timeout(within, hand_over).await.unwrap_or(Err(TransferError::Deadline))
     }
 }
 
@@ -125,16 +141,28 @@ fn change_time_left(group: &Group) -> Duration {
     Duration::from_nanos(group.leader_change_began().after(LEADER_CHANGE_MAX).since(clock::now()).0)
 }
 
-/// The group has stopped serving and sending heartbeats. Returns the next leader, which may be a voter that campaigned
-/// before `to`.
+/// Whether `follower` has the log up to `last`.
+pub(super) fn has_matched(
+    metrics: &RaftDataMetrics<u64>,
+    follower: NodeId,
+    last: Option<LogId<u64>>,
+) -> bool {
+    metrics.replication.as_ref().and_then(|replication| *replication.get(&follower.0)?) >= last
+}
+
+async fn await_progress(
+    group: &Group,
+    within: Duration,
+    is_enough: impl FnMut(&RaftDataMetrics<u64>) -> bool,
+) -> Result<(), TransferError> {
+    let mut progress = group.progress.clone();
+    let matched = timeout(within, progress.wait_for(is_enough)).await;
+    matched.ok().and_then(Result::ok).map(drop).ok_or(TransferError::Deadline)
+}
+
+/// The group has stopped serving and sending heartbeats, and `to` has its log. Returns the next leader, which may be a voter that
+/// campaigned before `to`, or this node.
 async fn complete_handover(group: &Group, term: u64, to: NodeId, release: Release) -> Option<NodeId> {
-    // Proposals in flight get their answers first, so that no caller is left with an unknown outcome.
-    let _drained = group.proposal_permits.acquire_many(PROPOSALS_MAX).await;
-    let has_all = |metrics: &RaftDataMetrics<u64>| {
-        let matched = metrics.replication.as_ref().and_then(|replication| *replication.get(&to.0)?);
-        matched >= metrics.last_log
-    };
-    group.progress.clone().wait_for(has_all).await.ok()?;
     let lease = Duration::from_nanos(group.leader_lease.duration().0);
     if release != Release::LeaseExpiry {
         // openraft reports the end of the term late. Until then, a cancelled handover must not resume serving.
@@ -147,7 +175,8 @@ async fn complete_handover(group: &Group, term: u64, to: NodeId, release: Releas
         }
     }
     let mut leadership = group.leadership.subscribe();
-    let passed = |known: &Leadership| known.leader.is_some_and(|leader| leader.0 != group.me);
+    let passed =
+        |known: &Leadership| known.leader.is_some_and(|leader| leader.0 != group.me || known.term > term);
     loop {
         if let Ok(known) = timeout(lease, leadership.wait_for(passed)).await {
             return known.ok()?.leader;

@@ -395,6 +395,10 @@ impl Transport {
         self.0.links.lock().iter().map(|(node, link)| (*node, link.is_up())).collect()
     }
 
+    pub(crate) fn is_connected(&self, node: NodeId) -> bool {
+        self.0.links.lock().get(&node).is_some_and(|link| link.is_up())
+    }
+
     /// Lets other nodes relay this node's connections to peers that it cannot reach. Only the first call has an effect.
     pub fn set_relays(&self, relays: Relays) {
         let _ = self.0.relays.set(relays);

@@ -170,3 +170,18 @@ async fn the_heartbeats_of_all_groups_leave_together() {
     println!("{GROUPS} idle groups, 3 nodes, 1 s: {frames} messages in {writes} writes, {bytes} bytes");
     assert!(writes * 2 < frames, "{frames} messages took {writes} writes");
 }
+
+/// One thread, so that the timer task does not run between the contact and the tick.
+#[tokio::test]
+async fn an_append_that_is_synced_after_its_leader_has_died_does_not_postpone_the_election() {
+    let mut cluster = super::handover::with_long_lease(3).await;
+    let group = cluster.runner(2).0.group(GroupId(1)).unwrap();
+    until("it follows", || group.leader() == Some(NodeId(1))).await;
+    cluster.kill(1).await;
+    let is_lost = || !group.transport.is_connected(NodeId(1));
+    let is_waiting = || group.election.lock().due() > Some(crate::clock::now().after(Nanos::from_secs(60)));
+    until("the leader is lost", || is_lost() && is_waiting()).await;
+    let now = crate::clock::now();
+    group.leader_lease.record_leader_contact(now);
+    assert!(driver::tick_election(&group, &[], now).unwrap() < now.after(Nanos::from_millis(100)));
+}

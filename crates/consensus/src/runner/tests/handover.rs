@@ -12,13 +12,18 @@ use crate::disk::sim::SimDisk;
 const GROUP: GroupId = GroupId(1);
 
 /// Node 1 leads.
-async fn with_long_lease(voters: u64) -> Cluster {
-    let mut cluster = Cluster::empty(|config| {
+pub(super) async fn with_long_lease(voters: u64) -> Cluster {
+    led_by_first(voters, |config| {
         let lease = Nanos::from_secs(600);
         config.timing =
             Timing { lease, election_min: lease, election_max: Nanos(2 * lease.0), ..config.timing };
         config.control_timing = config.timing;
-    });
+    })
+    .await
+}
+
+async fn led_by_first(voters: u64, configure: fn(&mut RunnerConfig)) -> Cluster {
+    let mut cluster = Cluster::empty(configure);
     for node in 1..=voters {
         cluster.disks.insert(node, SimDisk::new());
         cluster.start(node).await;
@@ -132,11 +137,14 @@ async fn a_late_resignation_does_not_end_the_lease_of_a_later_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_successor_lacks_entries_keeps_its_term() {
+async fn a_leader_whose_successor_lacks_entries_keeps_serving() {
     let mut cluster = with_long_lease(3).await;
     cluster.kill(2).await;
     cluster.propose(GROUP, "entry").await;
-    let refused = cluster.runner(1).resign(GROUP, NodeId(2), Duration::from_millis(100)).await;
+    let resignation = cluster.runner(1).resign(GROUP, NodeId(2), Duration::from_millis(100));
+    let serves = async { cluster.runner(1).is_leader(GROUP) };
+    let (refused, has_served) = tokio::join!(biased; resignation, serves);
+    assert!(has_served);
     assert!(matches!(refused, Err(TransferError::Deadline)), "{refused:?}");
     assert!(cluster.runner(1).is_leader(GROUP) && !cluster.runner(1).is_changing_leader(GROUP));
 }
@@ -158,4 +166,26 @@ async fn nobody_waits_long_for_a_handover_that_is_stuck() {
     assert!(runner.0.group(GROUP).unwrap().begin_handover(NodeId(2)));
     assert!(!runner.await_leader_change(GROUP, Duration::MAX).await);
     assert!(!runner.is_changing_leader(GROUP));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_elected_again_after_its_successor_has_died_serves() {
+    let mut cluster = led_by_first(3, |config| {
+        // Only node 1 campaigns.
+        if config.node != NodeId(1) {
+            config.timing.election_min = Nanos::from_secs(600);
+            config.timing.election_max = Nanos::from_secs(900);
+        }
+    })
+    .await;
+    cluster.propose(GROUP, "entry").await;
+    let group = cluster.runner(1).0.group(GROUP).unwrap();
+    until("the successor has the log", || {
+        handover::has_matched(&group.progress.borrow(), NodeId(2), group.last_log())
+    })
+    .await;
+    cluster.kill(2).await;
+    let refused = cluster.runner(1).resign(GROUP, NodeId(2), TIMEOUT).await;
+    assert!(matches!(refused, Err(TransferError::NotLeader { hint: None })), "{refused:?}");
+    assert_eq!(cluster.leader(GROUP).await, 1);
 }
