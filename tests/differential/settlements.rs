@@ -51,21 +51,30 @@ fn a_cancellation_leaves_other_usage_to_refill_at_the_current_rate() {
 }
 
 #[test]
-fn a_lockout_stays_if_the_unused_tokens_had_refilled_before_it() {
-    for (refused_cost, stays_locked) in [(5, false), (50, true)] {
-        everywhere(&["limit: 60/min, burst: 100, block_for: 1h"], async |world| {
-            let open = reserve(world, 100).await.unwrap();
-            pause(90_000).await;
-            assert!(world.send(0, &Call::check("a", 90)).await.is_allowed());
-            assert!(!world.send(0, &Call::check("a", refused_cost)).await.is_allowed());
-            pause(20_000).await;
-            settle(world, &open, 0).await;
-            pause(1_000).await;
-            for process in &world.processes {
-                assert_eq!(Call::check("a", 0).used(process).await[0].2, stays_locked, "{refused_cost}");
-            }
-        });
-    }
+fn a_limit_that_was_changed_back_applies_to_a_settlement() {
+    everywhere(&["limit: 1000/day, burst: 1000"], async |world| {
+        let open = reserve(world, 900).await.unwrap();
+        world.set_override("a", "60/min");
+        assert!(world.send(0, &Call::check("a", 100)).await.is_allowed());
+        world.set_override("a", "1000/day");
+        pause(300_000).await;
+        settle(world, &open, 1_000).await;
+        assert_used(world, 1_096, 4).await;
+    });
+}
+
+#[test]
+fn a_lockout_ends_if_a_bucket_has_been_kept_empty_since_the_reservation() {
+    everywhere(&["limit: 60/min, burst: 100, block_for: 1h"], async |world| {
+        let open = reserve(world, 100).await.unwrap();
+        for _ in 0..9 {
+            pause(10_000).await;
+            assert!(world.send(0, &Call::check("a", 9)).await.is_allowed());
+        }
+        assert!(!world.send(0, &Call::check("a", 50)).await.is_allowed());
+        settle(world, &open, 0).await;
+        assert!(!Call::check("a", 0).used(&world.processes[0]).await[0].2);
+    });
 }
 
 #[test]

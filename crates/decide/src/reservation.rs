@@ -51,7 +51,7 @@ pub(crate) struct ReservedCounter {
     /// Its owner had not answered in time, so the charge may still be on its way.
     pub(crate) is_late: bool,
     pub(crate) key: Key,
-    /// Of a bucket: its key before a region is chosen, by which a settlement looks up its current limit.
+    /// Of a bucket whose limit the rules set: its key before a region is chosen, by which a settlement looks up its current limit.
     pub(crate) rule_key: Option<Key>,
     /// Derives the hold's key from the counter's: see [`leasehold_shard::hold_key`].
     pub(crate) hold: u64,

@@ -224,8 +224,7 @@ pub(super) fn demands_for<M>(
     demands.collect()
 }
 
-/// The limit that a check would now send for the bucket that is settled under `settling`. `None` if it is the
-/// reservation's, or the rules do not tell.
+/// The limit that a check would now send for the bucket that is settled under `settling`. `None` if the rules do not tell.
 fn current_limit(
     book: &RuleBook,
     domain: &Domain,
@@ -240,7 +239,7 @@ fn current_limit(
         && (rule.scope == Scope::Region) == part.region.is_some()
         && copy.is_none_or(|copy| Some(copy.consistency()) == rule.consistency(&limit));
     let limit = copy.into_iter().fold(limit.stored(), Limit::with_region_copy);
-    (has_same_counter && !limit.has_same_parameters(settling)).then(|| LimitSpec {
+    has_same_counter.then(|| LimitSpec {
         tenant: rule.tenant,
         version: book.version,
         since: book.since_of(&domain.name, &matched),

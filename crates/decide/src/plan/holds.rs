@@ -102,7 +102,8 @@ impl Plan {
                 .max(position.cost);
             let rule_key = || {
                 let matches = planner.matching(position.descriptor);
-                matches.iter().find(|one| one.rule.name == matched.rule.name)?.key
+                let key = matches.iter().find(|one| one.rule.name == matched.rule.name)?.key?;
+                Rule::of_key(&matched.rule, key).filter(|own| own.limit == matched.limit)?.key
             };
             Some(ReservedCounter {
                 rule: Arc::clone(&matched.rule.name),

@@ -70,7 +70,7 @@ impl Shard {
         self.lockout_start(unlock.key) > Some(if was_seen { unlock.at.after(BEHIND_MAX) } else { unlock.at })
     }
 
-    pub(super) fn lockout_start(&self, key: Key) -> Option<Stamp> {
+    fn lockout_start(&self, key: Key) -> Option<Stamp> {
         let lockout = self.table.get(lockout_key(key))?;
         let State::Log(log) = lockout.state.get() else { return None };
         log.entries().back().map(|&(began, _)| began)

@@ -16,7 +16,6 @@ use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
 use super::dated_credit::Usage;
 use super::event::{Change, Charge};
-use crate::lockout::lockable_keys;
 use crate::{Acquired, Demand, LimitSpec, Refund, RefundItem, Shard};
 
 /// Derives the key of the log of a bucket's recent credits.
@@ -107,8 +106,7 @@ impl Shard {
 
     /// Applies a demand that settles or renews. Any other is ignored.
     ///
-    /// Its limit is the reservation's. After a change of the rules, one of `all` demands has the bucket's current limit, and
-    /// no tokens.
+    /// Its limit is the reservation's. One of `all` demands may have the bucket's current limit, and no tokens.
     pub(crate) fn apply_to_reservation(
         &mut self,
         limits: &[LimitSpec],
@@ -134,12 +132,6 @@ impl Shard {
             }
             // `ask.min` is the reserved estimate, and `cost` the true one.
             let (estimate, unused) = (demand.ask.min, demand.ask.min.saturating_sub(cost));
-            // Tokens that had refilled before a lockout did not cause it.
-            let locked_at = lockable_keys(key).into_iter().filter_map(|key| self.lockout_start(key)).max();
-            let refilled = locked_at.and_then(|locked_at| spec.limit.refill_in(locked_at.since(charged_at)));
-            let in_vain = refilled.map_or(0, |refilled| {
-                unused.saturating_sub(demand.ask.max.max(estimate).saturating_sub(refilled))
-            });
             if cost > estimate {
                 let spec = current.map_or_else(|| Arc::clone(&spec), |current| Arc::new(current.clone()));
                 self.charge_and_export(key, &spec, Usage { at, units: cost - estimate }, at, at);
@@ -148,7 +140,7 @@ impl Shard {
             }
             if !self.was_reset_since(key, charged_at) {
                 let counted = charged_at..spec.limit.charge_expiry(estimate, charged_at);
-                self.correct_lockouts(key, (estimate, cost + in_vain), &counted, at);
+                self.correct_lockouts(key, (estimate, cost), &counted, at);
             }
         } else {
             self.release(demand, (&spec, None), 1, charged_at, at);
