@@ -83,19 +83,12 @@ impl Runner {
         release: Release,
     ) -> Result<(), TransferError> {
         let group = self.0.group(group).ok_or(TransferError::NoGroup)?;
-        let serving_term = || {
-            let term = group.term_led().filter(|_| group.serves(clock::now()));
-            term.ok_or_else(|| TransferError::NotLeader { hint: group.leader_hint() })
-        };
-        serving_term()?;
-        if to.0 == group.me || !group.voter_sets().iter().all(|voters| voters.contains(&to.0)) {
-            return Err(TransferError::NotVoter);
-        }
+        term_to_hand_over(&group, to)?;
         let hand_over = async {
             // A successor that has stalled is found out while this node still serves.
             let last = group.last_log();
             await_progress(&group, within / 2, |metrics| has_matched(metrics, to, last)).await?;
-            let term = serving_term()?;
+            let term = term_to_hand_over(&group, to)?;
             if !group.begin_handover(to) {
                 return Err(TransferError::Busy);
             }
@@ -115,6 +108,14 @@ impl Runner {
         };
         timeout(within, hand_over).await.unwrap_or(Err(TransferError::Deadline))
     }
+}
+
+fn term_to_hand_over(group: &Group, to: NodeId) -> Result<u64, TransferError> {
+    let Some(term) = group.term_led().filter(|_| group.serves(clock::now())) else {
+        return Err(TransferError::NotLeader { hint: group.leader_hint() });
+    };
+    let is_voter = to.0 != group.me && group.voter_sets().iter().all(|voters| voters.contains(&to.0));
+    if is_voter { Ok(term) } else { Err(TransferError::NotVoter) }
 }
 
 /// Ends the handover on drop, including on cancellation.
