@@ -4,10 +4,13 @@
 //! yet. Invariant: the region follows from the request alone, so a request that is sent again
 //! through another node is the same request. A request that names no region goes to the key's
 //! *home*, which the map derives from the key.
+//!
+//! A rollback is the exception. It names no limit, so it follows the check that this stream has redirected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{Rule, RuleBook, Scope};
 use leasehold_limit::{CommitMode, Consistency, Limit, RegionCopy, RegionShare};
 use leasehold_model::{Key, RulesVersion, TenantId};
@@ -17,6 +20,9 @@ use leasehold_wire::lease::{RequestBatch, RequestKind, RequestedLimit};
 
 /// The number of limits whose rules one stream caches. A full cache is cleared.
 const CACHE_MAX: usize = 1 << 10;
+/// The number of redirected keys that one stream remembers. At the bound all are forgotten, and the rollback of a check that is
+/// in flight wastes its tokens.
+const REDIRECTED_MAX: usize = 16 << 10;
 
 /// Rewrites the requests of one stream, and caches the rules that it looks up.
 #[derive(Debug, Default)]
@@ -24,6 +30,8 @@ pub(super) struct Redirector {
     version: RulesVersion,
     /// The global rules with each limit. A request carries the limit's parameters, but not its rule.
     rules: BTreeMap<(TenantId, Limit), Vec<Arc<Rule>>>,
+    /// The keys that were charged in place of those in checks that may be rolled back.
+    redirected: BTreeMap<Key, Key>,
 }
 
 impl Redirector {
@@ -37,14 +45,15 @@ impl Redirector {
     ) {
         let RequestBatch { limits, asks, .. } = asks;
         let (limits_sent, mut positions) = (limits.len(), BTreeMap::new());
-        let mut redirect = |key: &mut Key, position: &mut u32| {
+        let may_roll_back = limits.iter().any(|limit| limit.spec.limit.when_late() == WhenLate::RollBack);
+        let mut redirect = |this: &mut Self, key: &mut Key, position: &mut u32| {
             let index = usize::try_from(*position).ok().filter(|&index| index < limits_sent)?;
             let RequestedLimit { spec, scope: Scope::Global } = &limits[index] else { return None };
             // In a replicated map each region has a copy of the counter, and otherwise a share.
             let (region, limit) = if map.is_replicated() {
-                self.copy(*key, spec, book, map)?
+                this.copy(*key, spec, book, map)?
             } else {
-                self.share(*key, spec, book, map)?
+                this.share(*key, spec, book, map)?
             };
             let (spec, next) = (LimitSpec { limit, ..*spec }, u32::try_from(limits.len()).ok()?);
             *position = *positions.entry((index, region)).or_insert_with(|| {
@@ -56,10 +65,19 @@ impl Redirector {
         };
         for ask in asks {
             match &mut ask.what {
-                RequestKind::Lease(lease) => drop(redirect(&mut lease.key, &mut lease.limit)),
+                RequestKind::Lease(lease) => drop(redirect(self, &mut lease.key, &mut lease.limit)),
                 RequestKind::Acquire(demands) | RequestKind::Preview(demands) => {
                     for demand in demands {
-                        redirect(&mut demand.key, &mut demand.limit);
+                        let sent = demand.key;
+                        if redirect(self, &mut demand.key, &mut demand.limit).is_some() && may_roll_back {
+                            self.remember(sent, demand.key);
+                        }
+                    }
+                }
+                RequestKind::Refund(items) => {
+                    for item in items {
+                        let charged = self.redirected.get(&item.key).filter(|&&key| map.holds(key));
+                        item.key = charged.copied().unwrap_or(item.key);
                     }
                 }
                 RequestKind::Reset(keys) if !knows_map && map.is_replicated() => {
@@ -70,9 +88,16 @@ impl Redirector {
                     *keys = keys.iter().flat_map(|&key| map.keys(key).chain([key])).collect();
                 }
                 // `Later` is a kind of request from a newer version.
-                RequestKind::Reset(_) | RequestKind::Refund(_) | RequestKind::Later => {}
+                RequestKind::Reset(_) | RequestKind::Later => {}
             }
         }
+    }
+
+    fn remember(&mut self, sent: Key, charged: Key) {
+        if self.redirected.len() >= REDIRECTED_MAX {
+            self.redirected.clear();
+        }
+        self.redirected.insert(sent, charged);
     }
 
     /// The region and limit of the copy to charge. `None`: the request names it already.
@@ -114,7 +139,7 @@ impl Redirector {
 
     fn rules(&mut self, LimitSpec { tenant, limit, .. }: &LimitSpec, book: &RuleBook) -> &[Arc<Rule>] {
         if self.version != book.version || self.rules.len() >= CACHE_MAX {
-            *self = Self { version: book.version, rules: BTreeMap::new() };
+            (self.version, self.rules) = (book.version, BTreeMap::new());
         }
         let without_request_options = limit.stored();
         self.rules.entry((*tenant, without_request_options)).or_insert_with(|| {

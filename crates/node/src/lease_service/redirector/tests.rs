@@ -2,10 +2,11 @@
 //!
 //! They come from sidecars that do not know the share map. `map().key(KEY, region)` is the key of a region's share.
 
+use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::parse;
-use leasehold_limit::{KeySecret, TokenRequest};
+use leasehold_limit::{Algorithm, KeySecret, TokenRequest};
 use leasehold_model::{Nanos, RequestId, Stamp};
-use leasehold_shard::Demand;
+use leasehold_shard::{Demand, RefundItem};
 use leasehold_wire::lease::BatchedRequest;
 
 use super::*;
@@ -85,9 +86,7 @@ fn limits_with_one_owner_keep_their_counter() {
 #[test]
 fn a_limit_that_came_with_the_request_keeps_its_counter() {
     let limits = |book: &RuleBook| {
-        let limit =
-            Limit::new(leasehold_limit::Algorithm::TokenBucket { burst: 77 }, 77, Nanos::from_secs(60))
-                .unwrap();
+        let limit = Limit::new(Algorithm::TokenBucket { burst: 77 }, 77, Nanos::from_secs(60)).unwrap();
         let spec = LimitSpec {
             tenant: book.domains["api"].rules[0].tenant,
             version: book.version,
@@ -112,4 +111,39 @@ fn a_reset_by_an_older_sidecar_reaches_every_share() {
     };
     assert_eq!(reset(false), RequestKind::Reset(vec![map().key(KEY, 0), map().key(KEY, 1), KEY]));
     assert_eq!(reset(true), RequestKind::Reset(vec![KEY]));
+}
+
+#[test]
+fn a_rollback_goes_where_its_check_went() {
+    let (former, current) = (ShareMap::new(&[0, 1, 2, 2]).unwrap().replicated(), map().replicated());
+    let book = RuleBook::new(RulesVersion(1), Vec::new()).unwrap();
+    let limit = Limit::new(Algorithm::SlidingLog, 5, Nanos::from_secs(60)).unwrap();
+    let copy = limit.clone().with_region_copy(RegionCopy::new(0, 3, Consistency::Strict).unwrap());
+    for (key, limit, scope, is_redirected) in [
+        (former.key(KEY, 0), copy, Scope::Global, true),
+        (KEY, limit.clone(), Scope::Global, true),
+        (KEY, limit, Scope::Region, false),
+    ] {
+        let limit = limit.with_when_late(WhenLate::RollBack);
+        let spec = LimitSpec { tenant: TenantId(1), version: book.version, since: Stamp::ZERO, limit };
+        let mut redirector = Redirector::default();
+        let mut send = |what, map| {
+            let id = RequestId { session: 1, seq: 1 };
+            let asks = vec![BatchedRequest { tag: 1, id, budget: None, trace: None, what }];
+            let limits = vec![RequestedLimit { spec: spec.clone(), scope }];
+            let mut batch = RequestBatch { limits, asks, settled: Vec::new() };
+            redirector.redirect(&mut batch, &book, map, true);
+            batch.asks.remove(0).what
+        };
+        let demand = Demand { key, limit: 0, ask: TokenRequest::exactly(1), shadow: false };
+        let rollback = |key| RequestKind::Refund(vec![RefundItem { key, cost: 1, charged_at: Stamp(1) }]);
+
+        let RequestKind::Acquire(charged) = send(RequestKind::Acquire(vec![demand]), &current) else {
+            panic!("another kind of request")
+        };
+
+        assert_eq!(charged[0].key != key, is_redirected);
+        assert_eq!(send(rollback(key), &current), rollback(charged[0].key));
+        assert_eq!(send(rollback(key), &former), rollback(key), "after a return to the former regions");
+    }
 }
