@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leasehold_limit::Algorithm;
 use leasehold_model::{Stamp, TenantId};
 
 use crate::LimitSpec;
@@ -20,6 +21,13 @@ pub struct StoredLimit {
     pub carried: Stamp,
 }
 
+impl StoredLimit {
+    /// A lockout is a sliding log of one unit. So are holds, and the counters of a few rules.
+    fn may_be_lockout(&self) -> bool {
+        self.spec.limit.n() == 1 && *self.spec.limit.algorithm() == Algorithm::SlidingLog
+    }
+}
+
 /// Limits by local id.
 #[derive(Debug, Default)]
 pub(crate) struct InternedLimits {
@@ -27,6 +35,8 @@ pub(crate) struct InternedLimits {
     ids: BTreeMap<Arc<StoredLimit>, u32>,
     free: Vec<u32>,
     keys: BTreeMap<TenantId, u32>,
+    /// How many of the limits may be those of lockouts.
+    lockout_limits: usize,
 }
 
 #[derive(Debug)]
@@ -55,6 +65,11 @@ impl InternedLimits {
     /// How many counters the tenant holds.
     pub(crate) fn keys_of(&self, tenant: TenantId) -> u32 {
         self.keys.get(&tenant).copied().unwrap_or(0)
+    }
+
+    /// `false` means that the shard stores no lockout.
+    pub(crate) const fn may_have_lockouts(&self) -> bool {
+        self.lockout_limits > 0
     }
 
     /// One more counter refers to `stored_limit`; returns its id.
@@ -86,6 +101,7 @@ impl InternedLimits {
             *place = None;
             self.ids.remove(&stored_limit);
             self.free.push(id);
+            self.lockout_limits -= usize::from(stored_limit.may_be_lockout());
         }
         if let Some(keys) = self.keys.get_mut(&tenant) {
             *keys = keys.saturating_sub(1);
@@ -95,7 +111,7 @@ impl InternedLimits {
         }
     }
 
-    /// Replaces every limit and keeps its id. Distinct limits must stay distinct, and keep their tenants.
+    /// Replaces every limit and keeps its id. Distinct limits must stay distinct, and keep their tenants, algorithms and sizes.
     pub(crate) fn change_all(&mut self, change: impl Fn(&LimitSpec) -> LimitSpec) {
         self.ids.clear();
         for (id, slot) in (0..).zip(&mut self.slots) {
@@ -141,6 +157,7 @@ impl InternedLimits {
             u32::try_from(self.slots.len() - 1)
                 .expect("no more limits than counters, which are fewer than 2^32")
         });
+        self.lockout_limits += usize::from(stored_limit.may_be_lockout());
         let stored_limit = Arc::new(stored_limit.clone());
         self.slots[index_of(id)] = Some(Slot { stored_limit: Arc::clone(&stored_limit), counters: 0 });
         self.ids.insert(stored_limit, id);
@@ -233,5 +250,16 @@ mod tests {
         }
         assert!(up.sorted().eq(down.sorted()));
         assert!((0..5).all(|id| up.ranks().of(id) == down.ranks().of(4 - id)));
+    }
+
+    #[test]
+    fn lockouts_are_ruled_out_once_their_last_counter_is_gone() {
+        let mut limits = InternedLimits::with_counts([(stored_limit(1, 5), 1)].into_iter());
+        assert!(!limits.may_have_lockouts());
+        for id in [1, 1, 2].map(|tenant| limits.intern(&stored_limit(tenant, 1))) {
+            assert!(limits.may_have_lockouts());
+            limits.release(id);
+        }
+        assert!(!limits.may_have_lockouts());
     }
 }

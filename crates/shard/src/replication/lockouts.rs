@@ -21,6 +21,10 @@ impl Shard {
         Event { key, spec, change, at: date, .. }: &Event,
         at: Stamp,
     ) {
+        // The event's limit cannot tell: that of a rollback or an expired lease lacks `block_for`.
+        if !self.limits.may_have_lockouts() {
+            return;
+        }
         let (before, after, charged_at, applies_from) = match *change {
             Change::Charge { charge } => (0, charge.units, *date, Stamp::ZERO),
             Change::Rollback { units, charged_at }
