@@ -13,6 +13,7 @@ mod retire;
 mod targets;
 mod usage;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -110,9 +111,18 @@ impl Rehomer {
     /// While this node leads the control group, reassigns shards when regions are added or removed. Never returns.
     pub(crate) async fn run(self) {
         let mut retry_after = RETRY_AFTER_MIN;
+        let (started, mut seen_regions) = (Instant::now(), BTreeSet::new());
         loop {
             sleep(POLL_INTERVAL).await;
             let (control, term) = (self.context.control(), self.context.runner.term_led(GroupId::CONTROL));
+            seen_regions.extend(control.nodes().values().map(|node| Arc::clone(&node.region)));
+            // A restored cluster starts as one node. Its other regions would lose their regional counters with their shards.
+            let mut homes = control.map().shards.iter().filter_map(|shard| shard.home.as_ref());
+            if started.elapsed() < self.context.replace_after
+                && homes.any(|home| !seen_regions.contains(home))
+            {
+                continue;
+            }
             let Some(next) = self.next_homes(&control) else { continue };
             match self.carry_over(&control, &next, self.set_homes(control.map(), &next, term)).await {
                 Ok(Reply::Map(_)) => {

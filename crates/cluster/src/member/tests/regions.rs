@@ -9,9 +9,10 @@ use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 use tokio::time::{Instant, sleep};
 
+use super::returning::{restore, save};
 use super::support::{
     NodeSetup, TEST_TIMEOUT, WITHOUT_STATE_HASHES, await_control_state, await_healthy,
-    limit_concurrent_clusters, seed_setups, start_all, stop_all, until,
+    limit_concurrent_clusters, seed_and_joiner_setups, seed_setups, start_all, stop_all, until,
 };
 use crate::Cluster;
 
@@ -170,5 +171,49 @@ async fn groups_that_span_regions_have_stable_leaders() {
     let before = changes();
     sleep(Duration::from_secs(4)).await;
     assert_eq!(changes(), before, "leaders changed without a reason");
+    stop_all(&nodes).await;
+}
+
+/// One node in each of the first two regions.
+fn two_regions(mut setups: Vec<NodeSetup>) -> Vec<NodeSetup> {
+    for (setup, region) in setups.iter_mut().zip(REGIONS) {
+        (setup.config.region, setup.config.replicas) = (region.to_owned(), 1);
+    }
+    setups
+}
+
+/// Charges a token to a regional counter of the second region, and returns what remains.
+async fn charge_regional(node: &Cluster) -> u64 {
+    let control = await_control_state(node, "a map", |control| control.epoch().0 > 0).await;
+    let shard = control.map().at_home(REGIONS[1]).first().copied().unwrap_or(ShardId(0));
+    let replies = node.propose(one_token(shard, Operation::Check), Instant::now() + TEST_TIMEOUT).await;
+    let Ok([Reply::Acquired(acquired)]) = replies.as_deref() else { panic!("{replies:?}") };
+    acquired.decisions[0].remaining
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_region_keeps_its_counters_until_its_nodes_are_overdue() {
+    let _permit = limit_concurrent_clusters().await;
+    let old_setups = two_regions(seed_setups(2));
+    let old = start_all(&old_setups).await;
+    await_healthy(&old).await;
+    assert_eq!(charge_regional(&old[0]).await, 999);
+    let backup = save(&old[0]).await;
+    stop_all(&old).await;
+
+    let (setups, mut impatient) = (two_regions(seed_and_joiner_setups(1, 1)), two_regions(seed_setups(1)));
+    impatient[0].config.replace_after = Duration::from_secs(3);
+    let mut nodes = Vec::new();
+    for setup in [&setups[0], &impatient[0]] {
+        restore(&backup, setup);
+        nodes.push(setup.start().await);
+        await_healthy(&nodes).await;
+    }
+    await_control_state(&nodes[1], "one region is left", |now| now.map().at_home(REGIONS[1]).is_empty())
+        .await;
+
+    nodes.push(setups[1].start().await);
+    await_healthy(&nodes).await;
+    assert_eq!(charge_regional(&nodes[0]).await, 998);
     stop_all(&nodes).await;
 }

@@ -188,19 +188,25 @@ async fn a_sole_seed_with_an_empty_directory_joins_the_survivors() {
 
 /// A backup of a cluster that has stopped since.
 async fn save_backup() -> NamedTempFile {
-    let (setups, backup) = (seed_setups(1), NamedTempFile::new().unwrap());
+    let setups = seed_setups(1);
     let old = start_all(&setups).await;
     await_healthy(&old).await;
-    let (mut stream, mut bytes) = (old[0].archive().unwrap(), Vec::new());
-    while let Some(piece) = stream.recv().await {
-        bytes.extend(piece.unwrap());
-    }
-    std::fs::write(backup.path(), bytes).unwrap();
+    let backup = save(&old[0]).await;
     stop_all(&old).await;
     backup
 }
 
-fn restore(backup: &NamedTempFile, setup: &NodeSetup) -> Restored {
+pub(super) async fn save(node: &Cluster) -> NamedTempFile {
+    let (backup, mut stream, mut bytes) =
+        (NamedTempFile::new().unwrap(), node.archive().unwrap(), Vec::new());
+    while let Some(piece) = stream.recv().await {
+        bytes.extend(piece.unwrap());
+    }
+    std::fs::write(backup.path(), bytes).unwrap();
+    backup
+}
+
+pub(super) fn restore(backup: &NamedTempFile, setup: &NodeSetup) -> Restored {
     let config = setup.config.clone();
     let into = RestoreInto {
         data: config.data,
