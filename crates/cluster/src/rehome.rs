@@ -257,3 +257,6 @@ fn awaits_replicas(control: &Control) -> bool {
             && !target.replicas.iter().all(|node| shard.replicas.contains(node))
     })
 }
+
+#[cfg(test)]
+mod tests;

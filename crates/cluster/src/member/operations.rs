@@ -93,6 +93,11 @@ impl Cluster {
         })
     }
 
+    #[cfg(test)]
+    pub(crate) fn rehomer(&self) -> crate::rehome::Rehomer {
+        self.0.services().expect("the node is a member").rehomer.clone()
+    }
+
     /// Retires a region that will not return, and reports what is lost. `by` is the author for the audit log; without it,
     /// this is a dry run.
     ///

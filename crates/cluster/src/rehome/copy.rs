@@ -18,7 +18,7 @@ use leasehold_task::{block_in_place, spawn_blocking};
 use leasehold_wire::snapshot::decode_snapshot;
 use tokio::time::Instant;
 
-use super::changes::{Change, Settlement, settlements};
+use super::changes::{Change, Settlement, renewals, settlements};
 use super::targets::Migration;
 use super::usage::{Counter, Target, Targets};
 use super::{RehomeError, Rehomer};
@@ -260,16 +260,22 @@ fn writes<'a>(
         })
         .collect();
     for family in changes.chunk_by(|one, other| one.key.low == other.key.low) {
-        let settlements = settlements(family, at);
+        let renewals = renewals(family, at);
+        let settlements = settlements(family, &renewals, at);
         for change in family {
             writes.extend(
-                change.gains(&settlements, at).into_iter().map(|one| charge(change.key, change.now, one)),
+                change
+                    .gains(&settlements, &renewals, at)
+                    .into_iter()
+                    .map(|one| charge(change.key, change.now, one)),
             );
         }
+        if !family.iter().all(|change| takes_settlements(change, copied)) {
+            continue;
+        }
+        writes.extend(renewals.iter().map(|one| (one.counter.now, one.demand())));
         // One may carry the credit of another, so none is applied if a caller has repeated any.
-        if settlements.iter().all(Settlement::is_open)
-            && family.iter().all(|change| takes_settlements(change, copied))
-        {
+        if settlements.iter().all(Settlement::is_open) {
             writes.extend(settlements.iter().map(|one| (one.counter.now, one.demand(at))));
         }
     }
