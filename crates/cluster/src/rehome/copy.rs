@@ -13,7 +13,7 @@ use futures_util::stream::{self, StreamExt as _};
 use leasehold_consensus::types::GroupId;
 use leasehold_limit::{Operation, TokenRequest};
 use leasehold_model::{Key, Nanos, ShardId, Stamp, TenantId};
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply, Reset};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply, Reset, hold_key};
 use leasehold_task::{block_in_place, spawn_blocking};
 use leasehold_wire::snapshot::decode_snapshot;
 use tokio::time::Instant;
@@ -24,8 +24,10 @@ use super::usage::{Counter, Target, Targets};
 use super::{RehomeError, Rehomer};
 use crate::archive::gather;
 
-/// Counters per request.
+/// Counters per request. A peek names twice as many keys, which must fit a shard's `items_max`.
 const CHUNK: usize = 128;
+/// Derives a key that is never charged, on the shard of a target.
+const UNUSED_SALT: u64 = u64::from_be_bytes(*b"not-used");
 /// Requests in flight.
 const CONCURRENCY: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -172,7 +174,11 @@ impl Rehomer {
             ask: TokenRequest::PEEK,
             shadow: true,
         });
-        let acquire = Acquire { demands: peeks.collect(), ..Acquire::default() };
+        let at_unused_keys = peeks
+            .clone()
+            .filter(|_| copied.is_none())
+            .map(|peek| Demand { key: hold_key(peek.key, UNUSED_SALT), ..peek });
+        let acquire = Acquire { demands: peeks.chain(at_unused_keys).collect(), ..Acquire::default() };
 
         let Ok(Reply::Acquired(peeked)) = self.router.preview(&peeking, &acquire, deadline).await else {
             return None;
@@ -225,7 +231,7 @@ fn changed_by_shard<'a>(
     by_shard
 }
 
-/// What a pass does to the targets, given a peek at each.
+/// What a pass does to the targets, given a peek at each. In the first pass, peeks at as many unused keys follow.
 fn writes<'a>(
     migration: &Migration,
     targets: &[(Key, &'a Target)],
@@ -245,8 +251,8 @@ fn writes<'a>(
         (target, (key, operation, TokenRequest::exactly(units)))
     };
     let Some(copied) = copied else {
-        for (&(key, target), peek) in peeked {
-            let missing = target.missing_charges(peek, migration.is_replicated(), at);
+        for ((&(key, target), peek), unused) in peeked.zip(decisions.iter().skip(targets.len())) {
+            let missing = target.missing_charges(peek, unused, migration.is_replicated(), at);
             writes.extend(missing.into_iter().map(|one| charge(key, target, one)));
         }
         return writes;

@@ -9,8 +9,6 @@ use leasehold_shard::LimitSpec;
 
 /// The copy of a longer sliding log merges entries that are close in time.
 const EXACT_CHARGES_MAX: usize = 16;
-/// A crash charges at most one part in this many of a limit.
-const CRASH_CHARGE_DIVISOR: u64 = 10;
 
 /// Tokens with the time of their charge.
 pub(super) type Charges = Vec<(Stamp, u64)>;
@@ -98,9 +96,15 @@ impl Target {
         true
     }
 
-    /// The charges that raise the new counter to its inherited usage, given a `peek` at it. `keeps_dates`: it can be
-    /// charged in the past.
-    pub(super) fn missing_charges(&self, peek: &Decision, keeps_dates: bool, at: Stamp) -> Charges {
+    /// The charges that raise the new counter to its inherited usage, given a `peek` at it and at an `unused` key
+    /// beside it, which shows what crashes have charged. `keeps_dates`: it can be charged in the past.
+    pub(super) fn missing_charges(
+        &self,
+        peek: &Decision,
+        unused: &Decision,
+        keeps_dates: bool,
+        at: Stamp,
+    ) -> Charges {
         let shown = self.spec.limit.cap().saturating_sub(peek.remaining);
         let missing = if peek.reset_after == Nanos::ZERO {
             let has_limit = |source: &&Counter| source.spec.limit.has_same_parameters(&self.spec.limit);
@@ -112,11 +116,9 @@ impl Target {
         } else if let Some(leftover) = &self.leftover {
             // A peek does not show debt.
             self.usage(at).saturating_sub(sum(&leftover.charges(at)))
-        } else if keeps_dates
-            && shown <= self.spec.limit.cap() / CRASH_CHARGE_DIVISOR
-            && peek.remaining > self.remaining(at)
+        } else if keeps_dates && peek.remaining >= unused.remaining && peek.reset_after <= unused.reset_after
         {
-            // Every unused key of a shard shows the charge of its crashes.
+            // It has only the charge of crashes.
             self.usage(at).saturating_sub(shown)
         } else {
             // Another migration has written it.

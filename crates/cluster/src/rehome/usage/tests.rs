@@ -24,12 +24,18 @@ pub(in crate::rehome) fn target(source: &Arc<Counter>) -> Target {
     Target { sources: vec![Arc::clone(source)], ..Target::new(source.spec.clone()) }
 }
 
+/// A peek at a key that neither a request nor a crash has charged.
+fn unused(source: &Counter, at: Stamp) -> Decision {
+    source.spec.limit.decide(&source.spec.limit.fresh(), at, TokenRequest::PEEK)
+}
+
 /// The state that the first pass leaves.
 fn copy(source: &Arc<Counter>, leftover: Option<Arc<Counter>>, at: Stamp) -> State {
     let limit = &source.spec.limit;
     let mut state = leftover.as_ref().map_or_else(|| limit.fresh(), |leftover| leftover.state.clone());
     let peek = limit.decide(&state, at, TokenRequest::PEEK);
-    for (charged_at, units) in (Target { leftover, ..target(source) }).missing_charges(&peek, true, at) {
+    let target = Target { leftover, ..target(source) };
+    for (charged_at, units) in target.missing_charges(&peek, &unused(source, at), true, at) {
         limit.record_past(&mut state, at, units, charged_at, 0);
     }
     state
@@ -67,8 +73,8 @@ fn a_copied_bucket_refills_at_a_new_rate_from_when_that_took_effect() {
 #[test]
 fn a_bucket_that_cannot_be_charged_in_the_past_gets_its_present_usage() {
     let source = counter(&Algorithm::TokenBucket { burst: 100 }, 3_600, &[(0, 100)]);
-    let peek = source.spec.limit.decide(&source.spec.limit.fresh(), second(60), TokenRequest::PEEK);
-    assert_eq!(target(&source).missing_charges(&peek, false, second(60)), [(second(60), 40)]);
+    let peek = unused(&source, second(60));
+    assert_eq!(target(&source).missing_charges(&peek, &peek, false, second(60)), [(second(60), 40)]);
 }
 
 #[test]
@@ -117,14 +123,16 @@ fn a_copy_that_was_recreated_empty_under_newer_rules_does_not_replace_the_others
 
 #[test]
 fn the_charge_of_a_crash_on_the_new_shard_hides_no_usage() {
-    for (algorithm, used, at) in
-        [(Algorithm::FixedWindow(Window::Epoch), 1_300, 9), (Algorithm::SlidingCounter, 1_000, 5_400)]
-    {
-        let (source, at) = (counter(&algorithm, 1_000, &[(1, used)]), second(at));
+    for (algorithm, n, used, at) in [
+        (Algorithm::FixedWindow(Window::Epoch), 1_000, 1_300, 9),
+        (Algorithm::SlidingCounter, 1_000, 1_000, 5_400),
+        (Algorithm::FixedWindow(Window::Epoch), 20, 30, 9),
+    ] {
+        let (source, at) = (counter(&algorithm, n, &[(1, used)]), second(at));
         let (limit, mut state) = (&source.spec.limit, source.spec.limit.fresh());
         limit.charge(&mut state, at, 5);
         let peek = limit.decide(&state, at, TokenRequest::PEEK);
-        assert_eq!(sum(&target(&source).missing_charges(&peek, true, at)), used - 5, "{algorithm:?}");
+        assert_eq!(sum(&target(&source).missing_charges(&peek, &peek, true, at)), used - 5, "{algorithm:?}");
     }
 }
 
@@ -144,6 +152,10 @@ fn a_copy_that_another_migration_has_written_needs_nothing() {
     {
         let (source, at) = (counter(&algorithm, 1_000, &[(1, used)]), second(at));
         let peek = source.spec.limit.decide(&copy(&source, None, at), at, TokenRequest::PEEK);
-        assert_eq!(target(&source).missing_charges(&peek, true, at), [], "{algorithm:?}");
+        assert_eq!(
+            target(&source).missing_charges(&peek, &unused(&source, at), true, at),
+            [],
+            "{algorithm:?}"
+        );
     }
 }
