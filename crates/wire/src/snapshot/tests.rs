@@ -1,5 +1,8 @@
 //! Round trips and invalid input for snapshots.
 
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
 use leasehold_lease::{
     EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LeaseId, LeaseRequest, MilliRate, Usage,
 };
@@ -211,6 +214,31 @@ fn more_than_one_chunk_stays_in_order() {
     write_shard(&shard.view(), &mut bytes).unwrap();
     assert!(bytes.len() > 2 * BUFFER_BYTES);
     assert_eq!(read_streaming(&bytes).unwrap().snapshot(), decoded);
+}
+
+#[test]
+fn a_few_large_counters_are_written_with_pauses() {
+    static PAUSES: AtomicUsize = AtomicUsize::new(0);
+    let limit = Limit::new(Algorithm::SlidingLog, 1_000, Nanos::from_secs(3_600)).unwrap();
+    let demands = (0..20).map(|low| Demand {
+        key: Key { high: low, low },
+        limit: 0,
+        ask: TokenRequest::exactly(1),
+        shadow: false,
+    });
+    let commands = vec![Command::Acquire(Acquire { demands: demands.collect(), ..Acquire::default() })];
+    let batch = Batch {
+        limits: vec![LimitSpec { limit, ..spec(Algorithm::SlidingLog) }],
+        commands,
+        ..Batch::default()
+    };
+    let mut shard = Shard::new(Bounds::default());
+    for second in 0..1_000 {
+        shard.apply(&batch, START.after(Nanos::from_secs(second)));
+    }
+    let mut bytes = Vec::new();
+    write_shard_paced(&shard.view(), &mut bytes, || _ = PAUSES.fetch_add(1, Relaxed)).unwrap();
+    assert!(PAUSES.load(Relaxed) >= (bytes.len() / BUFFER_BYTES).max(2));
 }
 
 #[test]

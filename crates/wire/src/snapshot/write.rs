@@ -19,8 +19,8 @@ use super::{
 use crate::envelope::{self, SNAPSHOT_FORMAT};
 use crate::proto::leasehold::storage::v1 as storage;
 
-/// Counters or replies between two pauses: about 0.2 ms of work.
-const PAUSE_EVERY: usize = 512;
+/// Encoded bytes between two pauses: about 0.2 ms of work, or 500 buckets.
+const PAUSE_EVERY_BYTES: usize = 24 << 10;
 
 /// Writes a point-in-time `view` of a shard. The envelope has the body's checksum and length in front of it, so
 /// the body is encoded twice instead of being kept.
@@ -31,7 +31,7 @@ pub fn write_shard(view: &View, out: &mut dyn Write) -> io::Result<()> {
     write_shard_paced(view, out, || {})
 }
 
-/// The same, calling `pause` after every few hundred counters.
+/// The same, calling `pause` after every few hundred counters, or fewer large ones.
 ///
 /// # Errors
 /// Those of `out`.
@@ -98,14 +98,18 @@ struct Body<'a> {
 
 impl Body<'_> {
     fn list(&mut self, key: u8, elements: impl Iterator<Item = impl Message>) -> io::Result<()> {
-        for (index, element) in elements.enumerate() {
+        let mut since_pause = 0;
+        for element in elements {
+            let start = self.buffer.len();
             self.buffer.push(key);
             element.encode_length_delimited(&mut self.buffer)?;
+            since_pause += self.buffer.len() - start;
             if self.buffer.len() >= BUFFER_BYTES {
                 (self.emit)(&self.buffer)?;
                 self.buffer.clear();
             }
-            if (index + 1).is_multiple_of(PAUSE_EVERY) {
+            if since_pause >= PAUSE_EVERY_BYTES {
+                since_pause = 0;
                 (self.pause)();
             }
         }
