@@ -1,6 +1,6 @@
 //! Collects the outstanding leases from all shard leaders.
 //!
-//! Invariant: each shard is counted once. No check waits for this. Shards whose leader does not reply in time are counted
+//! Invariant: each shard is counted once. A shard's checks wait while it is scanned. Shards whose leader does not reply in time are counted
 //! as unanswered.
 
 use std::cmp::Reverse;

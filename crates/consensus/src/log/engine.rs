@@ -191,7 +191,7 @@ impl Engine {
 
     /// How long to wait for changes before calling [`Self::probe`]; `None` means indefinitely.
     pub(super) const fn free_space_poll_interval(&self) -> Option<Duration> {
-        // The compaction after a sync in progress may fill the disk.
+        // A sync in progress may find the disk full.
         let is_syncing = self.segment_syncs > 0 || self.idle_journals.len() < JOURNALS;
         if self.full || is_syncing { Some(PROBE_EVERY) } else { None }
     }
@@ -232,9 +232,12 @@ impl Engine {
                 self.flush();
             }
         }
+        if let Err(error) = self.stage_move() {
+            self.fail(&error);
+        }
         let sync = self.begin_sync();
         if sync.is_none() {
-            self.maintain();
+            self.prune_or_fail();
         }
         self.publish_full();
         sync
@@ -243,7 +246,7 @@ impl Engine {
     /// Acknowledges the writes that have become durable.
     pub fn finish(&mut self, sync: FinishedSync) {
         self.end_sync(sync);
-        self.maintain();
+        self.prune_or_fail();
         self.publish_full();
     }
 
@@ -256,7 +259,7 @@ impl Engine {
             match self.start_segment(0) {
                 Err(error) if is_full(&error) => {}
                 Err(error) => self.fail(&error),
-                Ok(()) => self.maintain(),
+                Ok(()) => self.prune_or_fail(),
             }
             self.publish_full();
         }

@@ -1,4 +1,4 @@
-//! Live entries are moved out of the oldest segment in short steps, because other writes wait for each.
+//! Live entries are moved out of the oldest segment in short steps, each with a regular write.
 
 use std::sync::Arc;
 
@@ -27,11 +27,15 @@ fn many_small_records_are_moved_a_few_hundred_at_a_time() {
     }
     let grown = disk.used_bytes();
     write(BUSY, Change::Purge(entry(BUSY, 1, 15).id));
-    let mut steps = 1;
+    let (mut steps, mut with_more_syncs) = (0, 0);
     while disk.used_bytes() >= grown && steps < 100 {
-        write(BUSY, Change::Vote(Vote { term: steps, node: 1, committed: false }));
+        let syncs = disk.syncs();
         steps += 1;
+        write(BUSY, Change::Vote(Vote { term: steps, node: 1, committed: false }));
+        with_more_syncs += u64::from(disk.syncs() > syncs + 1);
     }
+    // One starts a segment.
+    assert_eq!(with_more_syncs, 1);
     assert_eq!(steps, (2 * RECORDS_EACH).div_ceil(256));
 
     let check = |engine: &Engine| {

@@ -10,7 +10,7 @@ use crate::log::read::read_run;
 use crate::log::record::{self, Kind};
 use crate::log::{GroupId, segment};
 
-/// Compaction copies live entries out of old segments in steps of about this size, between regular writes.
+/// Compaction copies live entries out of old segments in steps of about this size, each with a regular write.
 const MOVE_BYTES: u64 = 1 << 20;
 /// A step has at most this many records, because each costs a read.
 const MOVE_RECORDS_MAX: usize = 256;
@@ -18,13 +18,10 @@ const MOVE_RECORDS_MAX: usize = 256;
 const MOVE_ABOVE_SEGMENTS: u64 = 4;
 
 impl Engine {
-    /// Compacts the log: removes segments without live entries, and empties the oldest if most of the log is garbage.
-    pub(super) fn maintain(&mut self) {
-        if self.stopped {
-            return;
-        }
-        let compacted = self.prune().and_then(|()| self.move_oldest()).and_then(|()| self.prune());
-        if let Err(error) = compacted {
+    pub(super) fn prune_or_fail(&mut self) {
+        if !self.stopped
+            && let Err(error) = self.prune()
+        {
             self.fail(&error);
         }
     }
@@ -46,10 +43,20 @@ impl Engine {
         }
     }
 
-    fn move_oldest(&mut self) -> io::Result<()> {
-        // The index lacks the writes that are not acknowledged, which may remove the very entries.
-        if !self.written.is_empty() && self.next_move().is_some() {
-            self.flush();
+    /// Adds live entries of the oldest segment to the next write, whose sync they share.
+    pub(super) fn stage_move(&mut self) -> io::Result<()> {
+        // The index lacks the changes that are not acknowledged, which may remove or move the very entries.
+        let staged = self.staged.iter().map(|staged| &staged.changes);
+        let mut effects = self
+            .written
+            .iter()
+            .map(|write| &write.changes)
+            .chain(staged)
+            .flat_map(|changes| &changes.effects);
+        if self.stopped
+            || !effects.all(|(_, effect)| matches!(effect, Effect::Append { .. } | Effect::Vote(_)))
+        {
+            return Ok(());
         }
         let Some((file, runs)) = self.next_move() else { return Ok(()) };
         for (group, run) in runs {
@@ -61,7 +68,6 @@ impl Engine {
             let location = staged.batch.entries(group, Kind::Moved, &entries);
             staged.changes.effects.push((group, Effect::Moved(Run { location: Some(location), ..run })));
         }
-        self.flush();
         Ok(())
     }
 
