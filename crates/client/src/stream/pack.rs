@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use leasehold_lease::LeaseRequest;
+use leasehold_limit::Decision;
 use leasehold_limit::late::{self, WhenLate};
 use leasehold_model::{Key, Nanos, RequestId, TraceContext};
 use leasehold_shard::{Acquired, Command, Demand, RefundItem, limit_index};
@@ -117,6 +118,17 @@ impl Operation {
             limit_of(demand, limits).is_some_and(|limit| limit.spec.limit.operation() == operation)
         };
         demands.iter().filter(has_operation).map(|demand| demand.key)
+    }
+
+    /// Whether `acquired` leaves one of its reports or refunds undecided, which a node then keeps retrying. `None`: there is no reply.
+    pub(super) fn has_unconfirmed_usage(&self, acquired: Option<&Acquired>) -> bool {
+        let Self::Exact { limits, what: RequestKind::Acquire(demands) } = self else { return false };
+        demands.iter().enumerate().any(|(index, demand)| {
+            let decision = acquired.and_then(|acquired| acquired.decisions.get(index));
+            decision.is_none_or(|decision| *decision == Decision::NOT_EVALUATED)
+                && limit_of(demand, limits)
+                    .is_some_and(|limit| limit.spec.limit.operation().is_report_or_refund())
+        })
     }
 
     pub(super) const fn is_rollback(&self) -> bool {

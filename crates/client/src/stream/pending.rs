@@ -339,11 +339,19 @@ impl PendingRequests {
         queue.overdue_since = None;
         let (mut open, mut outcome) = (self.close(answer.tag)?, answer.outcome);
         let is_unanswered = matches!(outcome, Outcome::Unanswered(_));
-        if is_unanswered && open.stage == Stage::Repeated {
-            // In an outage, the node keeps retrying its copies for longer than this report stays open.
+        let is_kept = is_unanswered && self.may_keep(&open);
+        let node_may_retry = if let Outcome::Acquired(acquired) = &outcome {
+            open.traced.operation.has_unconfirmed_usage(Some(acquired))
+        } else {
+            // In an outage, the node keeps retrying its copies for longer than a report stays open.
+            (is_unanswered && open.stage == Stage::Repeated)
+                || (outcome == Outcome::Unanswered(UndecidedReason::Unreachable)
+                    && !is_kept
+                    && open.traced.operation.has_unconfirmed_usage(None))
+        };
+        if node_may_retry {
             self.never_acknowledge(open.id);
         }
-        let is_kept = is_unanswered && self.may_keep(&open);
         let responder = if is_kept { open.release_caller() } else { open.responder.take() };
         if is_kept || (is_unanswered && open.had_unknown_outcome) {
             // `Overloaded` would tell the caller that nothing was done.
@@ -393,6 +401,10 @@ impl PendingRequests {
                 responders.extend(open.responder.take());
                 self.open.insert(tag, now + GRACE, OpenRequest { deadline: now + GRACE, ..open });
             } else {
+                let is_outcome_unknown = open.unsent_since.is_none() && open.stage != Stage::Confirmed;
+                if is_outcome_unknown && open.traced.operation.has_unconfirmed_usage(None) {
+                    self.never_acknowledge(open.id);
+                }
                 responders.extend(open.responder);
                 self.queues.all().any(|queue| queue.unsent.remove(&tag));
                 if let Some(queue) = self.queues.all().find(|queue| queue.in_flight.contains_key(&tag)) {

@@ -7,9 +7,9 @@
 
 use leasehold_lease::{EdgeId, FallbackSlotRequest, LeaseRequest, MilliRate};
 use leasehold_limit::rules::Scope;
-use leasehold_limit::{Algorithm, Limit, TokenRequest};
+use leasehold_limit::{Algorithm, Decision, Limit, TokenRequest};
 use leasehold_model::{Key, Nanos, NodeId, RulesVersion, Stamp, TenantId};
-use leasehold_shard::{Command, Demand, LimitSpec, Reset};
+use leasehold_shard::{Acquired, Command, Demand, LimitSpec, Reset};
 use leasehold_wire::lease::{
     ITEMS_MAX, REQUEST_BYTES_MAX, RequestKind, RequestedLimit, StreamRequest, USAGE_MAX,
 };
@@ -62,12 +62,16 @@ fn reset(keys: usize) -> Option<Operation> {
     Operation::exact(Vec::new(), Command::Reset(Reset { keys: vec![Key::MIN; keys] }))
 }
 
-fn usage(operation: leasehold_limit::Operation, key: Key) -> Operation {
+fn marked(operation: leasehold_limit::Operation) -> RequestedLimit {
     let mut limit = global(5);
     limit.spec.limit =
         limit.spec.limit.with_operation(operation).with_when_late(leasehold_limit::late::WhenLate::Charge);
+    limit
+}
+
+fn usage(operation: leasehold_limit::Operation, key: Key) -> Operation {
     let demands = vec![Demand { key, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
-    Operation::Exact { limits: vec![limit], what: RequestKind::Acquire(demands) }
+    Operation::Exact { limits: vec![marked(operation)], what: RequestKind::Acquire(demands) }
 }
 
 fn id(seq: u64) -> RequestId {
@@ -449,6 +453,42 @@ fn an_unconfirmed_report_is_repeated_and_not_acknowledged_while_a_node_may_retry
         pending.take_expired(later(now, 6));
         assert_eq!(pending.open_count(), 0);
         assert_eq!(acknowledges(watermarks(&mut pending, later(now, 6))), !is_outage);
+    }
+}
+
+#[test]
+fn usage_beside_a_check_is_acknowledged_only_if_a_node_has_confirmed_it() {
+    use leasehold_limit::Operation::{Check, Report};
+
+    let (late, decided) = (Decision::NOT_EVALUATED, Decision { granted: 1, ..Decision::NOT_EVALUATED });
+    let acquired = |decisions: [Decision; 2]| {
+        Some(Outcome::Acquired(Acquired { admitted: true, at: Stamp(9), decisions: decisions.into() }))
+    };
+    for (beside, outcome, is_acknowledged) in [
+        (Report, None, false),
+        (Report, Some(Outcome::Unanswered(UndecidedReason::Unreachable)), false),
+        (Report, acquired([decided, late]), false),
+        (Report, acquired([late, decided]), true),
+        (Check, None, true),
+    ] {
+        let (mut pending, now) = pending();
+        let limits = [Check, beside].map(marked).into();
+        let demand = |limit| Demand { key: Key::MIN, limit, ask: TokenRequest::exactly(1), shadow: false };
+        let call = Operation::Exact { limits, what: RequestKind::Acquire(vec![demand(0), demand(1)]) };
+        pending.enqueue(None, call, (now, later(now, 1)), Responder::Caller(oneshot::channel().0)).unwrap();
+        let sent = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().asks.remove(0);
+
+        if let Some(outcome) = outcome.clone() {
+            pending.answered(StreamChoice::Primary, Answer { tag: sent.tag, outcome }, now);
+        }
+        pending.take_expired(later(now, 1));
+
+        let covers = |one: &Settled| one.session == sent.id.session && one.below > sent.id.seq;
+        assert_eq!(
+            watermarks(&mut pending, later(now, 1)).iter().any(covers),
+            is_acknowledged,
+            "{outcome:?}"
+        );
     }
 }
 
