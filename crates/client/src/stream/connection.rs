@@ -462,7 +462,7 @@ impl Connection<'_> {
             let rollback = pending.take_rollback(via, &answer);
             let completed = pending.answered(via, answer, now);
             if pending.timer_is_late() {
-                // A report is due again.
+                // A report is due again, or a refund that waited for one.
                 self.shared.earlier_deadline.notify_one();
             }
             drop(pending);

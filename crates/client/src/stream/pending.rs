@@ -57,6 +57,8 @@ pub(super) struct PendingRequests {
     timer: Option<Instant>,
     /// Tags of open lease requests.
     leases: BTreeMap<RequestId, u64>,
+    /// Tags of paused refunds whose callers still wait.
+    awaited_refunds: BTreeSet<u64>,
     pub(super) queues: Queues,
     /// Per session, the [`Settled`] watermark that has yet to be sent.
     unsent_watermarks: BTreeMap<u128, u64>,
@@ -147,6 +149,7 @@ impl PendingRequests {
             open: Pending::default(),
             timer: None,
             leases: BTreeMap::new(),
+            awaited_refunds: BTreeSet::new(),
             queues: Queues::default(),
             unsent_watermarks: BTreeMap::new(),
             reachability: Reachability::default(),
@@ -181,7 +184,7 @@ impl PendingRequests {
         let key = traced.operation.routing_key().filter(|_| !is_probe);
         let via = key.map_or(StreamChoice::Primary, |key| self.queues.route(key, now));
         let (responder, stage) = (Some(responder), Stage::First);
-        let mut open = OpenRequest {
+        let open = OpenRequest {
             id,
             traced,
             unsent_since: Some(now),
@@ -192,11 +195,7 @@ impl PendingRequests {
             has_generated_id,
             _generated: generated,
         };
-        if self.follows_kept_report(tag, &open)
-            && self.may_keep(&open)
-            && let Some(caller) = open.release_caller()
-        {
-            caller.respond(Outcome::Unanswered(UndecidedReason::Unreachable));
+        if self.follows_kept_report(tag, &open) && self.may_keep(&open) {
             self.pause(tag, open, now);
             return Ok(());
         }
@@ -357,6 +356,9 @@ impl PendingRequests {
             // `Overloaded` would tell the caller that nothing was done.
             outcome = Outcome::Unanswered(UndecidedReason::Unreachable);
         }
+        if responder.is_none() && !is_kept && open.traced.operation.outlasts_deadline() {
+            self.wake_awaited_refunds(now);
+        }
         if is_kept {
             self.pause(answer.tag, open, now);
         } else if open.stage == Stage::Repeated {
@@ -381,20 +383,12 @@ impl PendingRequests {
                 // A stream that is closing waits for that.
                 self.queues.primary.wake.notify_one();
             }
-            if open.stage == Stage::Paused
-                && now + REPORT_PAUSE < open.deadline
-                && self.follows_kept_report(tag, &open)
-            {
-                self.pause(tag, open, now);
-                continue;
-            }
             if open.stage == Stage::Paused {
-                self.queues.primary.unsent.insert(tag);
-                self.queues.primary.wake.notify_one();
-                self.open.insert(tag, open.deadline, OpenRequest { stage: Stage::Repeated, ..open });
-                continue;
-            }
-            if open.responder.is_some() && self.may_keep(&open) {
+                if open.deadline <= now {
+                    responders.extend(open.release_caller());
+                }
+                self.resume(tag, open, now);
+            } else if open.responder.is_some() && self.may_keep(&open) {
                 responders.extend(open.release_caller());
                 self.open.insert(tag, open.deadline, open);
             } else if open.responder.is_some() && self.is_passing_unsent(&open) {
@@ -474,15 +468,41 @@ impl PendingRequests {
     /// Whether it refunds a counter with an earlier report that is still unconfirmed. Sent now, it could find nothing to credit.
     fn follows_kept_report(&self, tag: u64, open: &OpenRequest) -> bool {
         open.traced.operation.keys_under(leasehold_limit::Operation::Refund).any(|refunded| {
-            let kept =
-                self.open.before(tag).filter(|one| one.responder.is_none() && one.stage != Stage::Confirmed);
+            let kept = self.open.before(tag).filter(|one| {
+                one.stage == Stage::Paused || (one.responder.is_none() && one.stage != Stage::Confirmed)
+            });
             kept.flat_map(|one| one.traced.operation.keys_under(leasehold_limit::Operation::Report))
                 .any(|key| key == refunded)
         })
     }
 
     fn pause(&mut self, tag: u64, open: OpenRequest, now: Instant) {
-        self.open.insert(tag, now + REPORT_PAUSE, OpenRequest { stage: Stage::Paused, ..open });
+        let mut due = now + REPORT_PAUSE;
+        if open.responder.is_some() {
+            due = due.min(open.deadline);
+            self.awaited_refunds.insert(tag);
+        }
+        self.open.insert(tag, due, OpenRequest { stage: Stage::Paused, ..open });
+    }
+
+    /// Queues a paused request, unless it has time to wait for an earlier report.
+    fn resume(&mut self, tag: u64, open: OpenRequest, now: Instant) {
+        let has_time = open.responder.is_some() || now + REPORT_PAUSE < open.deadline;
+        if has_time && self.follows_kept_report(tag, &open) {
+            return self.pause(tag, open, now);
+        }
+        self.queues.primary.unsent.insert(tag);
+        self.queues.primary.wake.notify_one();
+        let stage = if open.unsent_since.is_some() { Stage::First } else { Stage::Repeated };
+        self.open.insert(tag, open.deadline, OpenRequest { stage, ..open });
+    }
+
+    /// Makes them due, because a kept report has ended.
+    fn wake_awaited_refunds(&mut self, now: Instant) {
+        for tag in std::mem::take(&mut self.awaited_refunds) {
+            let open = self.open.remove(tag).expect("an indexed request is open");
+            self.open.insert(tag, now, open);
+        }
     }
 
     fn close(&mut self, tag: u64) -> Option<OpenRequest> {
@@ -490,6 +510,7 @@ impl PendingRequests {
         if let Operation::Lease { .. } = open.traced.operation {
             self.leases.remove(&open.id);
         }
+        self.awaited_refunds.remove(&tag);
         Some(open)
     }
 }

@@ -515,6 +515,35 @@ fn a_refund_waits_until_the_kept_report_of_its_counter_is_confirmed() {
 }
 
 #[test]
+fn the_caller_of_a_refund_behind_a_late_report_waits_until_its_own_deadline() {
+    use leasehold_limit::Operation::{Refund, Report};
+
+    for is_confirmed_in_time in [true, false] {
+        let (mut pending, now) = pending();
+        let (primary, deadline) = (StreamChoice::Primary, now + REPORT_PAUSE / 2);
+        pending
+            .enqueue(None, usage(Report, Key::MIN), (now, now), Responder::Caller(oneshot::channel().0))
+            .unwrap();
+        pending.next_batch(primary, IN_FLIGHT_MAX, now).unwrap();
+        pending.take_expired(now);
+        let (caller, mut response) = oneshot::channel();
+        pending.enqueue(None, usage(Refund, Key::MIN), (now, deadline), Responder::Caller(caller)).unwrap();
+        assert_eq!(response.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+
+        let now = if is_confirmed_in_time { now } else { deadline };
+        assert_eq!(pending.take_expired(now).len(), usize::from(!is_confirmed_in_time));
+        assert!(pending.next_batch(primary, IN_FLIGHT_MAX, now).is_none());
+        pending.answered(primary, answer(1), now);
+
+        let now = if is_confirmed_in_time { now } else { now + REPORT_PAUSE };
+        assert!(pending.take_expired(now).is_empty());
+        assert_eq!(pending.next_batch(primary, IN_FLIGHT_MAX, now).unwrap().asks[0].tag, 2);
+        assert_eq!(pending.answered(primary, answer(2), now).is_some(), is_confirmed_in_time);
+        assert_eq!(pending.open_count(), 0);
+    }
+}
+
+#[test]
 fn a_rollback_is_repeated_only_until_its_deadline() {
     let (mut pending, now) = pending();
     let items = vec![leasehold_shard::RefundItem { key: Key::MIN, cost: 1, charged_at: Stamp(9) }];
