@@ -364,6 +364,16 @@ fn a_pattern_that_keeps_its_trailing_slash_matches_every_spelling_of_it() {
 }
 
 #[test]
+fn a_trailing_slash_earns_no_exemption_that_the_path_lacks_without_it() {
+    for (unless, is_exempt) in [("'/docs/*'", false), ("[/docs, '/docs/*']", true)] {
+        let book =
+            with("normalize: { path: [strip_trailing_slash] }", &format!("unless: {{ path: {unless} }}"));
+        let exempt = ["/docs", "/docs/", "/docs/a/"].map(|path| keys(&book, &[("path", path)]).is_empty());
+        assert_eq!(exempt, [is_exempt, is_exempt, true], "{unless}");
+    }
+}
+
+#[test]
 fn a_segment_that_normalization_removes_selects_no_counter() {
     let book = one("when: { path: ['/users/{user}/**', '/me/**'] }, per: [user]");
     let of = |path| keys(&book, &[("path", path), ("user", "ann")]);
