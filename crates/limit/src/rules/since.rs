@@ -12,6 +12,7 @@ use leasehold_model::{Key, RulesVersion, Stamp};
 use super::overrides::NetworkChanges;
 use super::pattern::value_as_network;
 use super::{Domain, Matched, Rule, RuleBook};
+use crate::Limit;
 use crate::check::Attribute;
 
 /// Beyond this many changed overrides of a domain, all its limits count as changed. A rule forgets the earlier changes of
@@ -23,13 +24,21 @@ const CHANGED_OVERRIDES_MAX: usize = 32 << 10;
 pub(super) struct ChangeTimes {
     /// Of the overrides that have not changed.
     first: Stamp,
-    by_rule: BTreeMap<Arc<str>, Stamp>,
+    by_rule: BTreeMap<Arc<str>, RuleTimes>,
     /// Of the overrides that were added, changed or removed, each with the version of that rule set.
     by_counter: PrehashedMap<Key, (Stamp, RulesVersion)>,
     /// For each rule, the last rule set that may have moved tokens from its owners to its fallback reserve.
     reserve_versions: BTreeMap<Arc<str>, RulesVersion>,
     /// Only of the rules with a `local_share`.
     network_changes: BTreeMap<Arc<str>, NetworkChanges>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct RuleTimes {
+    /// Of its own limit, or of the last removal of a network, whose counters have returned to that limit.
+    own: Stamp,
+    /// Of the overrides of its networks.
+    networks: Stamp,
 }
 
 impl RuleBook {
@@ -84,13 +93,18 @@ impl RuleBook {
 
     /// When the limit of a match took effect.
     #[must_use]
-    pub fn since_of(&self, domain: &str, Matched { rule, key, .. }: &Matched) -> Stamp {
+    pub fn since_of(&self, domain: &str, Matched { rule, key, limit, .. }: &Matched) -> Stamp {
         let known = || {
             let times = self.domains.get(domain)?.options.change_times.as_ref()?;
             let (key, of_rule) = ((*key)?, *times.by_rule.get(&rule.name)?);
             let of_override = times.by_counter.get(&key).map_or(times.first, |&(since, _)| since);
             let is_overridden = rule.options.overrides.as_ref().is_some_and(|table| table.has_exact(key));
-            Some(if is_overridden { of_override } else { of_rule.max(of_override) })
+            let of_limit = if of_rule.networks > of_rule.own && *limit != rule.limit {
+                of_rule.networks
+            } else {
+                of_rule.own
+            };
+            Some(if is_overridden { of_override } else { of_limit.max(of_override) })
         };
         known().unwrap_or(self.since)
     }
@@ -106,9 +120,14 @@ impl ChangeTimes {
         let first = known.map_or(old_since, |known| known.first);
         let old_rules: BTreeMap<_, _> = old.rules.iter().map(|rule| (&rule.name, rule)).collect();
         let of_rule = |rule: &Arc<Rule>| {
-            let is_unchanged = old_rules.get(&rule.name).is_some_and(|old| has_same_limits(old, rule));
-            let before = known.and_then(|known| known.by_rule.get(&rule.name)).unwrap_or(&old_since);
-            (Arc::clone(&rule.name), if is_unchanged { *before } else { since })
+            let before = known.and_then(|known| known.by_rule.get(&rule.name).copied());
+            let before = before.unwrap_or(RuleTimes { own: old_since, networks: old_since });
+            let times = match old_rules.get(&rule.name).filter(|old| keeps_own_limit(old, rule)) {
+                Some(old) if network_limits(old).eq(network_limits(rule)) => before,
+                Some(_) => RuleTimes { networks: since, ..before },
+                None => RuleTimes { own: since, networks: since },
+            };
+            (Arc::clone(&rule.name), times)
         };
         let mut by_counter = known.map(|known| known.by_counter.clone()).unwrap_or_default();
         let [old_table, table] =
@@ -160,18 +179,25 @@ fn may_reserve_more(old: &Rule, new: &Rule) -> bool {
         || new.limit.cap() < old.limit.cap()
 }
 
-/// Leaves out the overrides of exact values. Those of networks have no counter of their own, nor may those of IPv6 addresses.
-fn has_same_limits(old: &Rule, new: &Rule) -> bool {
+/// Whether the counters that are now under the rule's own limit had the same before, leaving out the overrides of exact values.
+fn keeps_own_limit(old: &Rule, new: &Rule) -> bool {
+    old.limit.has_same_parameters(&new.limit)
+        && old.escrow == new.escrow
+        && network_limits(old).all(|(key, _)| new.overrides.contains_key(key))
+        && network_limits(new).all(|(key, limit)| {
+            *limit != new.limit || old.overrides.get(key).is_some_and(|old| old.limit == *limit)
+        })
+}
+
+/// The overrides of networks, which have no counter of their own, and those of IPv6 addresses, which may have none.
+fn network_limits(rule: &Rule) -> impl Iterator<Item = (&Key, &Arc<Limit>)> {
     let is_network =
         |value: &[u8]| value.contains(&b'/') || (value.contains(&b':') && value_as_network(value).is_some());
-    let [of_old_networks, of_networks] = [old, new].map(|rule| {
-        let has_networks = rule.options.overrides.as_ref().is_some_and(|table| table.has_networks());
-        let overrides = rule.overrides.iter().take_while(move |_| has_networks);
-        overrides
-            .filter(|(_, one)| one.values.iter().any(|value| is_network(value)))
-            .map(|(key, one)| (key, &one.limit))
-    });
-    old.limit.has_same_parameters(&new.limit) && old.escrow == new.escrow && of_old_networks.eq(of_networks)
+    let has_networks = rule.options.overrides.as_ref().is_some_and(|table| table.has_networks());
+    let overrides = rule.overrides.iter().take_while(move |_| has_networks);
+    overrides
+        .filter(move |(_, one)| one.values.iter().any(|value| is_network(value)))
+        .map(|(key, one)| (key, &one.limit))
 }
 
 #[cfg(test)]
@@ -247,9 +273,13 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_network_counts_as_a_change_of_its_rule() {
-        let sets = [("1/s", "a"), ("1/s", "10.0.0.0/8"), ("1/s", "10.0.0.0/8, a")];
-        assert_eq!(since(&sets, "10.0.0.1"), 2);
-        assert_eq!(since(&[("1/s", "a"), ("1/s", "'2001:db8::7'")], "2001:db8::/64"), 2);
+    fn a_new_network_moves_only_overridden_counters_and_a_removed_one_its_whole_rule() {
+        for (network, inside) in [("10.0.0.0/8", "10.0.0.1"), ("'2001:db8::7'", "2001:db8::/64")] {
+            let sets = [("1/s", "a"), ("1/s", network), ("1/s", &format!("{network}, a")), ("1/s", "a")];
+            assert_eq!([inside, "2001:db9::/64"].map(|value| since(&sets[..3], value)), [2, 1]);
+            assert_eq!(since(&sets, inside), 4);
+        }
+        // Its counters look like those without an override.
+        assert_eq!(since(&[("9/s", "a"), ("9/s", "10.0.0.0/8")], "10.0.0.1"), 2);
     }
 }
