@@ -163,8 +163,10 @@ impl RuleWithOverrides {
     /// age within its /64.
     fn prefix_lengths(&self, values: &[Box<[u8]>], normalizers: &Normalizers) -> Option<(u8, u32)> {
         let counted = normalizers.counted_as(&self.parsed.when.predicates, &self.parsed.per, values);
-        let mut lengths = counted.iter().filter_map(|value| Some(value_as_network(value)?.prefix_len()));
-        Some((lengths.next()?.min(V6_PREFIX_DEFAULT), lengths.map(u32::from).sum()))
+        let mut lengths = counted
+            .iter()
+            .filter_map(|value| Some(value_as_network(value)?.prefix_len().min(V6_PREFIX_DEFAULT)));
+        Some((lengths.next()?, lengths.map(u32::from).sum()))
     }
 
     /// The limit that the overrides added so far give these values.

@@ -266,6 +266,21 @@ mod tests {
     }
 
     #[test]
+    fn the_newest_override_of_a_second_ipv6_address_applies_to_its_network() {
+        let rules = "{ domain: api, limits: [{ name: r, per: [src, dst], limit: 1/s }],
+            overrides: [{ limit: r, values: [10.0.0.1, '2001:db8::/64'], set: { limit: 2/s } }] }";
+        let client = [("src", "10.0.0.1"), ("dst", "2001:db8::/64")]
+            .map(|(name, value)| Attribute { name, value: value.as_bytes() });
+        let mut stored = StoredOverrides::default();
+        for (n, dst) in (3..).zip(["2001:db8::9", "2001:db8::a", "2001:db8::/64", "2001:db8::8"]) {
+            let values = [("src".into(), "10.0.0.1".into()), ("dst".into(), dst.into())];
+            stored.0.push(StoredOverride::new("r".into(), values.into(), format!("{n}/s")));
+            let matched = Rule::matched(&domain(&stored.append_to(rules).unwrap()).rules[0], &client);
+            assert_eq!(matched.unwrap().limit.n(), n, "{dst}");
+        }
+    }
+
+    #[test]
     fn it_keeps_the_billing_day_and_lockout_of_a_network_in_the_file() {
         let rules = "{ domain: api, limits: [{ name: r, per: [user], limit: 5/month, algorithm: fixed_window, block_for: 1h }],
             overrides: [{ limit: r, values: [10.0.0.0/8], set: { billing_day: 20, block_for: 3s } }] }";

@@ -280,23 +280,33 @@ impl Networks {
             .map(|set| set.range((others, client)..).copied().take_while(is_inside));
         let around =
             self.prefix_lengths.iter().filter_map(|length| Some((others, supernet(client, length.0)?)));
-        let has_other_addresses = |entry: &&Entry| {
-            let mut other_addresses = entry.other_addresses.iter().zip(&positions[1..]);
-            other_addresses.all(|(listed, at)| address(*at).is_some_and(|sent| listed.contains(&sent)))
+        let is_in_client = |listed: &IpNet, sent: &IpNet| {
+            sent.addr().is_ipv6() && sent.prefix_len() >= client_prefix_min && sent.contains(listed)
         };
-        let host_bits = |entry: &&Entry| {
-            entry
-                .other_addresses
-                .iter()
-                .map(|one| u32::from(one.max_prefix_len() - one.prefix_len()))
-                .sum::<u32>()
+        // By how many bits an entry's other networks are wider than those sent. `None` if one does not apply.
+        let extra_bits = |entry: &Entry| -> Option<u32> {
+            let bits = entry.other_addresses.iter().zip(&positions[1..]).map(|(listed, at)| {
+                let sent = address(*at).filter(|sent| listed.contains(sent) || is_in_client(listed, sent))?;
+                Some(u32::from(sent.prefix_len().saturating_sub(listed.prefix_len())))
+            });
+            bits.sum()
         };
+        let has_narrower = |entry: &Entry| {
+            let mut others = entry.other_addresses.iter().zip(&positions[1..]);
+            others
+                .any(|(listed, at)| address(*at).is_some_and(|sent| listed.prefix_len() > sent.prefix_len()))
+        };
+        // In the file, a client's own network wins over an address inside it.
+        let rank =
+            |entry: &Entry| Some((extra_bits(entry)?, entry.origin == Origin::File && has_narrower(entry)));
         let first_of = |key: NetworkKey| {
-            Some((key.1, self.entries.get(&key)?.iter().filter(has_other_addresses).min_by_key(host_bits)?))
+            let entries = self.entries.get(&key)?.iter().filter_map(|entry| Some((rank(entry)?, entry)));
+            Some((key.1, entries.min_by_key(|(rank, _)| *rank)?.1))
         };
         let newest = inside_from_api.filter_map(first_of).min_by_key(|(_, entry)| Reverse(entry.origin));
         let (listed, entry) = newest.or_else(|| inside.chain(around).find_map(first_of))?;
-        let replaces_exact = entry.origin != Origin::File && listed.prefix_len() > client.prefix_len();
+        let replaces_exact = entry.origin != Origin::File
+            && (listed.prefix_len() > client.prefix_len() || has_narrower(entry));
         Some(Found { override_limit: &entry.override_limit, replaces_exact, prefix_len: listed.prefix_len() })
     }
 }

@@ -93,6 +93,18 @@ fn the_longest_network_wins_for_a_second_address_too() {
 }
 
 #[test]
+fn an_override_of_a_second_ipv6_address_applies_to_its_network_too() {
+    let wide = "{ limit: a, values: [10.0.0.0/8, '2001:db8::/32'], set: { limit: 9/s } }";
+    let single = "{ limit: a, values: [10.0.0.0/8, '2001:db8::7'], set: { limit: 2/s } }";
+    let book = with(&format!("overrides: [{wide}, {single}]"), "per: [src, dst]");
+    let of = |dst| names(&book, &[("src", "10.0.0.1"), ("dst", dst)]);
+    assert_eq!([of("2001:db8::/64"), of("2001:db8::7")], ["a 2/s", "a 2/s"]);
+    assert_eq!([of("2001:db8:0:1::/64"), of("2001:db8::8")], ["a 9/s", "a 9/s"]);
+    let book = with(&format!("overrides: [{single}, {}]", wide.replace("/32", "/64")), "per: [src, dst]");
+    assert_eq!(names(&book, &[("src", "10.0.0.1"), ("dst", "2001:db8::/64")]), "a 9/s");
+}
+
+#[test]
 fn a_domain_holds_ten_thousand_rules_and_a_hundred_thousand_overrides() {
     let rule = |n| {
         format!(
