@@ -286,26 +286,29 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
 
     /// What a name in `per` stands for: a part that a condition captures, or else the first attribute of that name.
     fn value<'a>(&self, rule: &Rule, values: NormalizedAttributes<'a>, name: &str) -> Option<Cow<'a, [u8]>> {
-        let captured = self.conditions.clone().find_map(|(attribute, comparison)| {
-            // A whole URL keeps its query, so it is tried in its normal form first unless that has `;parameters`.
-            let comes_first = |reading: &&[u8]| {
-                let mut queries =
-                    values_named(values.normal, attribute).filter_map(path::query_after_parameters);
-                reading.starts_with(b"/") || queries.any(|query| query == path::split_query(reading).1)
-            };
-            let first = values_named(values.readings, attribute).filter(comes_first);
-            // Where the normal form meets the condition, a segment that `..` removes must not select a counter.
-            let may_select = |original: &&[u8]| {
-                path::normalize(original).is_none()
-                    || !values_named(values.normal, attribute).any(|normal| comparison.matches(normal))
-            };
-            let spellings = first
-                .chain(values_named(values.normal, attribute))
-                .chain(values_named(values.originals, attribute).filter(may_select))
-                .chain(values_named(values.readings, attribute));
-            let part = comparison.capture(spellings, name)?;
-            Some(rule.options.normalizers.normalize_captured(attribute, name, part))
-        });
+        let captured = |last_resort: &[Attribute<'a>]| {
+            self.conditions.clone().find_map(|(attribute, comparison)| {
+                // A whole URL keeps its query, so it is tried in its normal form first unless that has `;parameters`.
+                let comes_first = |reading: &&[u8]| {
+                    let mut queries =
+                        values_named(values.normal, attribute).filter_map(path::query_after_parameters);
+                    reading.starts_with(b"/") || queries.any(|query| query == path::split_query(reading).1)
+                };
+                let first = values_named(values.readings, attribute).filter(comes_first);
+                // Where the normal form meets the condition, a segment that `..` removes must not select a counter.
+                let may_select = |original: &&[u8]| {
+                    path::normalize(original).is_none()
+                        || !values_named(values.normal, attribute).any(|normal| comparison.matches(normal))
+                };
+                let spellings = first
+                    .chain(values_named(values.normal, attribute))
+                    .chain(values_named(values.originals, attribute).filter(may_select))
+                    .chain(values_named(values.readings, attribute))
+                    .chain(values_named(last_resort, attribute));
+                let part = comparison.capture(spellings, name)?;
+                Some(rule.options.normalizers.normalize_captured(attribute, name, part))
+            })
+        };
         let attribute = || {
             let normal = values_named(values.normal, name).next()?;
             // If the rule matches only an alternative interpretation of an ambiguous path, that
@@ -314,15 +317,10 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
             Some(reading.filter(|_| !self.accepts(name, normal)).unwrap_or(normal).into())
         };
         // Any other spelling's part is better than none, which could skip the rule.
-        captured.or_else(attribute).or_else(|| {
-            if values.all_spellings.len() == values.normal.len() {
-                return None;
-            }
-            self.conditions.clone().find_map(|(attribute, comparison)| {
-                let part = comparison.capture(values_named(values.all_spellings, attribute), name)?;
-                Some(rule.options.normalizers.normalize_captured(attribute, name, part))
-            })
-        })
+        let has_other_spellings = values.all_spellings.len() > values.normal.len();
+        captured(&[])
+            .or_else(attribute)
+            .or_else(|| has_other_spellings.then(|| captured(values.all_spellings))?)
     }
 
     /// Whether `value` meets the conditions on the attribute `name`.
