@@ -16,6 +16,7 @@ use crate::rules::fields::{
 };
 use crate::rules::limit_fields::{is_unlimited, unlimited, window};
 use crate::rules::options::{Lookup, positions_by_name};
+use crate::rules::rate::spelling;
 use crate::rules::rule::{FAILURE_MODES, FailureMode};
 use crate::rules::yaml::{Entry, Node, Value};
 use crate::rules::{
@@ -174,9 +175,45 @@ fn string<'n>(fields: &Fields<'n>, name: &str, report: &mut Report<'_>) -> &'n s
 }
 
 fn flag(fields: &Fields<'_>, name: &str, report: &mut Report<'_>) -> bool {
-    given(fields, name)
-        .and_then(|node| expect_one_of(node, &fields.path(name), &BOOL, report))
-        .unwrap_or_default()
+    let (Some(node), path) = (given(fields, name), fields.path(name)) else { return false };
+    if let Some(letter @ ("y" | "Y" | "n" | "N")) = node.text() {
+        report.needs_level_10(node.at, &path, "this spelling of a flag");
+        return yaml_bool(letter) == Some(true);
+    }
+    expect_one_of(node, &path, &BOOL, report).unwrap_or_default()
+}
+
+/// A number in the spellings of native files, or else in those of YAML 1.1.
+fn whole_number(node: &Node, path: &str, report: &mut Report<'_>) -> Option<u64> {
+    let only_yaml = node.text().filter(|text| spelling::count(text).is_none()).and_then(yaml_integer);
+    match only_yaml.and_then(|n| u64::try_from(n).ok()) {
+        Some(n) => {
+            report.needs_level_10(node.at, path, "this spelling of a number");
+            Some(n)
+        }
+        None => expect_whole_number(node, path, report),
+    }
+}
+
+/// A boolean of YAML 1.1.
+fn yaml_bool(text: &str) -> Option<bool> {
+    match text {
+        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some(true),
+        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some(false),
+        _ => text.to_ascii_lowercase().parse().ok(),
+    }
+}
+
+/// An integer as Go's yaml.v2 reads it: with a sign, underscores, and the prefix of a base.
+fn yaml_integer(text: &str) -> Option<i64> {
+    let plain = text.to_ascii_lowercase().replace('_', "");
+    let (sign, unsigned) = plain.split_at(usize::from(plain.starts_with(['+', '-'])));
+    let (radix, digits) = [("0x", 16), ("0o", 8), ("0b", 2)]
+        .into_iter()
+        .find_map(|(prefix, radix)| Some((radix, unsigned.strip_prefix(prefix)?)))
+        .unwrap_or((if unsigned.starts_with('0') { 8 } else { 10 }, unsigned));
+    let is_valid = !text.starts_with('_') && !digits.starts_with(['+', '-']);
+    i64::from_str_radix(&format!("{sign}{digits}"), radix).ok().filter(|_| is_valid)
 }
 
 /// The maps in a list field.
@@ -291,8 +328,7 @@ fn read_limit(policy: &Fields<'_>, report: &mut Report<'_>) -> Option<Limit> {
     let unit = policy.require("unit", "write a unit such as minute, or unlimited: true", report);
     let seconds = unit.and_then(|node| expect_one_of(node, &policy.path("unit"), &UNITS, report));
     let (at, path) = (policy.position("requests_per_unit"), policy.path("requests_per_unit"));
-    let n = given(policy, "requests_per_unit")
-        .map_or(Some(0), |node| expect_whole_number(node, &path, report))?;
+    let n = given(policy, "requests_per_unit").map_or(Some(0), |node| whole_number(node, &path, report))?;
     if n > 7 && given(policy, "requests_per_unit").and_then(Node::text).is_some_and(is_octal) {
         let message = format!("it is {n} here, but envoyproxy/ratelimit reads a leading 0 as octal");
         report.warn(at, &path, message, "remove the 0".to_owned());
@@ -316,11 +352,14 @@ fn metadata(node: &Node) -> Metadata {
         Value::Null | Value::Invalid => Metadata::Null,
         Value::List(items) => Metadata::List(items.iter().map(metadata).collect()),
         Value::Map(entries) => Metadata::Map(metadata_map(entries)),
-        Value::Scalar(text) => match (node.quoted, text.to_ascii_lowercase().parse(), text.parse::<f64>()) {
-            (false, Ok(truth), _) => Metadata::Bool(truth),
-            (false, _, Ok(number)) if number.is_finite() => Metadata::Number(number),
-            _ => Metadata::Text(text.clone()),
-        },
+        Value::Scalar(text) => {
+            let number = text.parse::<f64>().ok().or_else(|| yaml_integer(text).map(|n| n as f64));
+            match (node.quoted, yaml_bool(text), number) {
+                (false, Some(truth), _) => Metadata::Bool(truth),
+                (false, _, Some(number)) if number.is_finite() => Metadata::Number(number),
+                _ => Metadata::Text(text.clone()),
+            }
+        }
     }
 }
 

@@ -103,6 +103,47 @@ fn yaml_that_envoyproxy_ratelimit_reads_as_another_limit_loads_with_a_warning() 
 }
 
 #[test]
+fn flags_and_numbers_are_read_as_yaml_1_1_and_their_new_spellings_need_level_10() {
+    for (flag, number, expected) in [
+        ("yes", "1_000", (true, 1_000, false)),
+        ("Off", "5", (false, 5, false)),
+        ("y", "5", (true, 5, true)),
+        ("N", "5", (false, 5, true)),
+        ("on", "+5", (true, 5, true)),
+        ("on", "0x1F", (true, 31, true)),
+        ("on", "0o17", (true, 15, true)),
+        ("on", "0b101", (true, 5, true)),
+        ("on", "10_00", (true, 1_000, true)),
+    ] {
+        let limit = format!("rate_limit: {{ unit: day, requests_per_unit: {number} }}");
+        let book = book(&format!("domain: api\ndescriptors: [{{ key: a, shadow_mode: {flag}, {limit} }}]"));
+        let (domain, rule) = (&book.domains["api"], &book.domains["api"].rules[0]);
+        assert_eq!(
+            (rule.shadow, rule.limit.n(), domain.unsupported_at(9).is_some()),
+            expected,
+            "{flag} {number}"
+        );
+    }
+    for number in ["-5", "+-5", "0x+5", "0x", "_5"] {
+        let limit = format!("rate_limit: {{ unit: day, requests_per_unit: {number} }}");
+        let said = refusal(&format!("domain: api\ndescriptors: [{{ key: a, {limit} }}]"));
+        assert!(said.contains("whole number"), "{said}");
+    }
+}
+
+#[test]
+fn metadata_is_read_as_yaml_1_1() {
+    use rules::Metadata::{Bool, List, Number, Text};
+
+    let descriptor =
+        "{ key: a, rate_limit: { unit: day }, metadata: { m: [y, Off, 'no', 1_000, -0x10, +1.5, _1] } }";
+    let book = book(&format!("domain: api\ndescriptors: [{descriptor}]"));
+    let [no, name] = ["no", "_1"].map(|text| Text(text.into()));
+    let expected = vec![Bool(true), Bool(false), no, Number(1_000.0), Number(-16.0), Number(1.5), name];
+    assert_eq!(book.domains["api"].rules[0].ratelimit().unwrap().metadata()[0].1, List(expected));
+}
+
+#[test]
 fn documents_of_one_domain_merge_into_a_text_that_reads_by_itself() {
     let more =
         "---\ndomain: api\ndescriptors: [{ key: ip, rate_limit: { unit: day, requests_per_unit: 1 } }]";
