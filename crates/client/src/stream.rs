@@ -255,12 +255,12 @@ impl Shared {
     /// Queues a request, or fails it as overloaded if the queue is full or closed.
     fn enqueue(&self, id: Option<RequestId>, operation: Operation, deadline: Instant, responder: Responder) {
         let is_closed = if operation.is_rollback() { self.stop.is_cancelled() } else { self.is_closed() };
-        let traced = operation.with_trace(leasehold_observe::trace::current());
+        let trace = leasehold_observe::trace::current();
         let refused = if is_closed {
             Err(responder)
         } else {
             let mut pending = self.pending.lock();
-            let queued = pending.enqueue(id, traced, (Instant::now(), deadline), responder);
+            let queued = pending.enqueue(id, operation, trace, (Instant::now(), deadline), responder);
             if pending.timer_is_late() {
                 self.earlier_deadline.notify_one();
             }

@@ -34,24 +34,7 @@ pub(super) enum Operation {
     Exact { limits: Vec<RequestedLimit>, what: RequestKind },
 }
 
-/// An operation with its trace context, if it has one.
-#[derive(Clone, Debug)]
-pub(super) struct Traced {
-    pub(super) operation: Operation,
-    pub(super) trace: Option<TraceContext>,
-}
-
-impl From<Operation> for Traced {
-    fn from(operation: Operation) -> Self {
-        Self { operation, trace: None }
-    }
-}
-
 impl Operation {
-    pub(super) const fn with_trace(self, trace: Option<TraceContext>) -> Traced {
-        Traced { operation: self, trace }
-    }
-
     /// A lease request, or `None` if a node would reject it as malformed.
     pub(super) fn lease(limit: RequestedLimit, ask: LeaseRequest) -> Option<Self> {
         (ask.usage.len() <= USAGE_MAX).then_some(Self::Lease { limit, ask })
@@ -216,8 +199,14 @@ impl Packer {
     }
 
     /// Adds a request, whose response will echo `tag`. Returns `false` if the message is full.
-    pub(super) fn add(&mut self, tag: u64, id: RequestId, traced: &Traced, budget: Nanos) -> bool {
-        let Traced { operation, trace } = traced;
+    pub(super) fn add(
+        &mut self,
+        tag: u64,
+        id: RequestId,
+        operation: &Operation,
+        trace: Option<TraceContext>,
+        budget: Nanos,
+    ) -> bool {
         let bytes = operation.bytes();
         let limits = match operation {
             Operation::Lease { .. } => 1,
@@ -246,7 +235,7 @@ impl Packer {
                 what
             }
         };
-        self.asks.push(BatchedRequest { tag, id, budget: Some(budget), trace: *trace, what });
+        self.asks.push(BatchedRequest { tag, id, budget: Some(budget), trace, what });
         true
     }
 

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_limit::late::GRACE;
-use leasehold_model::{Key, RequestId};
+use leasehold_model::{Key, RequestId, TraceContext};
 use leasehold_router::{OpenIds, Pending, Session};
 use leasehold_shard::Settled;
 use leasehold_wire::lease::{Answer, BATCH_REQUESTS_MAX, Outcome, RequestBatch, UndecidedReason};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::pack::{Operation, Packer, Traced};
+use super::pack::{Operation, Packer};
 use super::queues::{Abandoned, Queues, StreamChoice};
 use super::reachability::Reachability;
 use crate::{AnswerSender, Grant, LeaseError, UpstreamAnswer};
@@ -68,7 +68,8 @@ pub(super) struct PendingRequests {
 #[derive(Debug)]
 struct OpenRequest {
     id: RequestId,
-    traced: Traced,
+    operation: Operation,
+    trace: Option<TraceContext>,
     /// `None` once it has been sent, and may have been applied.
     unsent_since: Option<Instant>,
     /// It was in flight on a connection that was lost.
@@ -86,7 +87,7 @@ impl OpenRequest {
     /// Keeps a report or rollback open without its caller, who must be answered now. Nobody waits for a rollback, so its
     /// deadline already allows for retries.
     fn release_caller(&mut self) -> Option<Responder> {
-        let kept_for = if self.traced.operation.is_rollback() { Duration::ZERO } else { REPORT_KEPT_FOR };
+        let kept_for = if self.operation.is_rollback() { Duration::ZERO } else { REPORT_KEPT_FOR };
         self.responder.take().inspect(|_| self.deadline += kept_for)
     }
 }
@@ -161,12 +162,12 @@ impl PendingRequests {
     pub(super) fn enqueue(
         &mut self,
         id: Option<RequestId>,
-        traced: impl Into<Traced>,
+        operation: Operation,
+        trace: Option<TraceContext>,
         (now, deadline): (Instant, Instant),
         responder: Responder,
     ) -> Result<(), Responder> {
-        let traced: Traced = traced.into();
-        let lease_id = id.filter(|_| matches!(traced.operation, Operation::Lease { .. }));
+        let lease_id = id.filter(|_| matches!(operation, Operation::Lease { .. }));
         if let Some(&tag) = lease_id.and_then(|id| self.leases.get(&id)) {
             let mut open = self.open.remove(tag).expect("an indexed request is open");
             open.deadline = open.deadline.max(deadline);
@@ -181,12 +182,13 @@ impl PendingRequests {
         let tag = self.next_tag;
         self.next_tag += 1;
         let is_probe = self.reachability.is_failing() && tag.is_multiple_of(PROBE_EVERY);
-        let key = traced.operation.routing_key().filter(|_| !is_probe);
+        let key = operation.routing_key().filter(|_| !is_probe);
         let via = key.map_or(StreamChoice::Primary, |key| self.queues.route(key, now));
         let (responder, stage) = (Some(responder), Stage::First);
         let open = OpenRequest {
             id,
-            traced,
+            operation,
+            trace,
             unsent_since: Some(now),
             had_unknown_outcome: false,
             deadline,
@@ -254,9 +256,9 @@ impl PendingRequests {
             (self.session.settled().map(|settled| settled.session), BTreeSet::new());
         for _ in 0..room {
             let tag = *queue.unsent.first()?;
-            let OpenRequest { id, traced, unsent_since, deadline, has_generated_id, .. } =
+            let OpenRequest { id, operation, trace, unsent_since, deadline, has_generated_id, .. } =
                 self.open.get_mut(tag).expect("an unsent request is open");
-            if !packer.add(tag, *id, traced, deadline.saturating_duration_since(now).into()) {
+            if !packer.add(tag, *id, operation, *trace, deadline.saturating_duration_since(now).into()) {
                 break;
             }
             *unsent_since = None;
@@ -309,7 +311,7 @@ impl PendingRequests {
         };
         // The node gives up at the request's deadline too, so its answer often finds the request expired.
         let abandoned = self.queues.primary.abandoned.get(&answer.tag).map(|abandoned| &abandoned.operation);
-        let operation = self.open.get(answer.tag).map(|open| &open.traced.operation).or(abandoned);
+        let operation = self.open.get(answer.tag).map(|open| &open.operation).or(abandoned);
         if operation.is_some_and(|operation| operation.names(is_in_other_region)) {
             return false;
         }
@@ -340,13 +342,13 @@ impl PendingRequests {
         let is_unanswered = matches!(outcome, Outcome::Unanswered(_));
         let is_kept = is_unanswered && self.may_keep(&open);
         let node_may_retry = if let Outcome::Acquired(acquired) = &outcome {
-            open.traced.operation.has_unconfirmed_usage(Some(acquired))
+            open.operation.has_unconfirmed_usage(Some(acquired))
         } else {
             // In an outage, the node keeps retrying its copies for longer than a report stays open.
             (is_unanswered && open.stage == Stage::Repeated)
                 || (outcome == Outcome::Unanswered(UndecidedReason::Unreachable)
                     && !is_kept
-                    && open.traced.operation.has_unconfirmed_usage(None))
+                    && open.operation.has_unconfirmed_usage(None))
         };
         if node_may_retry {
             self.never_acknowledge(open.id);
@@ -356,7 +358,7 @@ impl PendingRequests {
             // `Overloaded` would tell the caller that nothing was done.
             outcome = Outcome::Unanswered(UndecidedReason::Unreachable);
         }
-        if responder.is_none() && !is_kept && open.traced.operation.outlasts_deadline() {
+        if responder.is_none() && !is_kept && open.operation.outlasts_deadline() {
             self.wake_awaited_refunds(now);
         }
         if is_kept {
@@ -396,15 +398,14 @@ impl PendingRequests {
                 self.open.insert(tag, now + GRACE, OpenRequest { deadline: now + GRACE, ..open });
             } else {
                 let is_outcome_unknown = open.unsent_since.is_none() && open.stage != Stage::Confirmed;
-                if is_outcome_unknown && open.traced.operation.has_unconfirmed_usage(None) {
+                if is_outcome_unknown && open.operation.has_unconfirmed_usage(None) {
                     self.never_acknowledge(open.id);
                 }
                 responders.extend(open.responder);
                 self.queues.all().any(|queue| queue.unsent.remove(&tag));
                 if let Some(queue) = self.queues.all().find(|queue| queue.in_flight.contains_key(&tag)) {
-                    let operation = open.traced.operation;
-                    let rolls_back = open.has_generated_id && operation.rolls_back_if_late();
-                    queue.abandoned.insert(tag, Abandoned { operation, rolls_back });
+                    let rolls_back = open.has_generated_id && open.operation.rolls_back_if_late();
+                    queue.abandoned.insert(tag, Abandoned { operation: open.operation, rolls_back });
                 }
             }
         }
@@ -454,24 +455,24 @@ impl PendingRequests {
     }
 
     fn may_keep(&self, open: &OpenRequest) -> bool {
-        let operation = &open.traced.operation;
+        let operation = &open.operation;
         (operation.outlasts_deadline() && self.open.count() < KEPT_REPORTS_MAX)
             || (operation.is_rollback() && self.open.count() < KEPT_ROLLBACKS_MAX)
     }
 
     /// Whether it is an unsent check that fails open. Its caller passes, so it still has to be counted.
     fn is_passing_unsent(&self, open: &OpenRequest) -> bool {
-        open.unsent_since.is_some_and(|since| open.traced.operation.is_sent_overdue(open.deadline - since))
+        open.unsent_since.is_some_and(|since| open.operation.is_sent_overdue(open.deadline - since))
             && self.open.count() < KEPT_CHECKS_MAX
     }
 
     /// Whether it refunds a counter with an earlier report that is still unconfirmed. Sent now, it could find nothing to credit.
     fn follows_kept_report(&self, tag: u64, open: &OpenRequest) -> bool {
-        open.traced.operation.keys_under(leasehold_limit::Operation::Refund).any(|refunded| {
+        open.operation.keys_under(leasehold_limit::Operation::Refund).any(|refunded| {
             let kept = self.open.before(tag).filter(|one| {
                 one.stage == Stage::Paused || (one.responder.is_none() && one.stage != Stage::Confirmed)
             });
-            kept.flat_map(|one| one.traced.operation.keys_under(leasehold_limit::Operation::Report))
+            kept.flat_map(|one| one.operation.keys_under(leasehold_limit::Operation::Report))
                 .any(|key| key == refunded)
         })
     }
@@ -507,7 +508,7 @@ impl PendingRequests {
 
     fn close(&mut self, tag: u64) -> Option<OpenRequest> {
         let open = self.open.remove(tag)?;
-        if let Operation::Lease { .. } = open.traced.operation {
+        if let Operation::Lease { .. } = open.operation {
             self.leases.remove(&open.id);
         }
         self.awaited_refunds.remove(&tag);

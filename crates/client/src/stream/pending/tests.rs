@@ -85,14 +85,23 @@ fn lease_responder(id: RequestId) -> (Responder, mpsc::UnboundedReceiver<Upstrea
 
 fn enqueue_lease(pending: &mut PendingRequests, seq: u64, deadline: Instant) {
     pending
-        .enqueue(Some(id(seq)), lease(1).unwrap(), (Instant::now(), deadline), lease_responder(id(seq)).0)
+        .enqueue(
+            Some(id(seq)),
+            lease(1).unwrap(),
+            None,
+            (Instant::now(), deadline),
+            lease_responder(id(seq)).0,
+        )
         .unwrap();
 }
 
+/// For a caller that has gone.
+fn enqueue(pending: &mut PendingRequests, operation: Operation, times: (Instant, Instant)) {
+    pending.enqueue(None, operation, None, times, Responder::Caller(oneshot::channel().0)).unwrap();
+}
+
 fn enqueue_command(pending: &mut PendingRequests, deadline: Instant) {
-    pending
-        .enqueue(None, reset(1).unwrap(), (Instant::now(), deadline), Responder::Caller(oneshot::channel().0))
-        .unwrap();
+    enqueue(pending, reset(1).unwrap(), (Instant::now(), deadline));
 }
 
 fn later(from: Instant, seconds: u64) -> Instant {
@@ -181,7 +190,7 @@ fn a_check_that_fails_open_before_it_is_sent_is_sent_within_the_grace_period() {
         let (mut pending, now) = pending();
         let deadline = now + Duration::from_millis(timeout_ms);
         let check = usage(leasehold_limit::Operation::Check, Key::MIN);
-        pending.enqueue(None, check, (now, deadline), Responder::Caller(oneshot::channel().0)).unwrap();
+        enqueue(&mut pending, check, (now, deadline));
         enqueue_command(&mut pending, deadline);
 
         assert_eq!(pending.take_expired(deadline).len(), 2);
@@ -197,7 +206,7 @@ fn a_check_that_expires_after_its_connection_was_lost_is_not_sent_twice() {
     let (mut pending, now) = pending();
     let deadline = now + Duration::from_millis(20);
     let check = usage(leasehold_limit::Operation::Check, Key::MIN);
-    pending.enqueue(None, check, (now, deadline), Responder::Caller(oneshot::channel().0)).unwrap();
+    enqueue(&mut pending, check, (now, deadline));
     assert!(pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).is_some());
     pending.requeue_after_disconnect(StreamChoice::Primary);
 
@@ -222,7 +231,9 @@ fn two_requests_under_one_callers_id_are_both_asked() {
     let (mut pending, now) = pending();
     for _ in 0..2 {
         let responder = Responder::Caller(oneshot::channel().0);
-        pending.enqueue(Some(id(7)), reset(1).unwrap(), (Instant::now(), later(now, 1)), responder).unwrap();
+        pending
+            .enqueue(Some(id(7)), reset(1).unwrap(), None, (Instant::now(), later(now, 1)), responder)
+            .unwrap();
     }
     assert_eq!(ids(&pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap()), [7, 7]);
 }
@@ -306,7 +317,9 @@ fn a_full_queue_rejects_requests() {
         enqueue_lease(&mut pending, u64::try_from(seq).unwrap(), later(now, 5));
     }
     let responder = Responder::Caller(oneshot::channel().0);
-    assert!(pending.enqueue(None, reset(1).unwrap(), (Instant::now(), later(now, 5)), responder).is_err());
+    assert!(
+        pending.enqueue(None, reset(1).unwrap(), None, (Instant::now(), later(now, 5)), responder).is_err()
+    );
     assert_eq!(pending.clear().len(), OPEN_REQUESTS_MAX);
 }
 
@@ -316,7 +329,13 @@ fn a_message_keeps_within_what_a_node_reads() {
     for seq in 0..2_000 {
         let responder = lease_responder(id(seq)).0;
         pending
-            .enqueue(Some(id(seq)), lease(USAGE_MAX).unwrap(), (Instant::now(), later(now, 5)), responder)
+            .enqueue(
+                Some(id(seq)),
+                lease(USAGE_MAX).unwrap(),
+                None,
+                (Instant::now(), later(now, 5)),
+                responder,
+            )
             .unwrap();
     }
     let mut sent = 0;
@@ -353,7 +372,7 @@ fn each_limit_is_sent_once_a_message() {
         }];
         let responder = Responder::Caller(oneshot::channel().0);
         let operation = Operation::preview(limits, demands).unwrap();
-        pending.enqueue(None, operation, (Instant::now(), later(now, 5)), responder).unwrap();
+        pending.enqueue(None, operation, None, (Instant::now(), later(now, 5)), responder).unwrap();
     }
     let asks = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap();
     assert_eq!(asks.limits.len(), 2, "one that no demand uses is left out");
@@ -381,9 +400,7 @@ fn a_primary_node_that_reaches_no_owner_gets_some_checks_of_healthy_shards() {
         let demands = vec![Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(1), shadow: false }];
         let check = Operation::preview(vec![global(5)], demands).unwrap();
         for _ in 0..32 {
-            pending
-                .enqueue(None, check.clone(), (now, later(now, 5)), Responder::Caller(oneshot::channel().0))
-                .unwrap();
+            enqueue(pending, check.clone(), (now, later(now, 5)));
         }
         pending.next_batch(StreamChoice::Primary, 64, now).map_or(0, |sent| sent.asks.len())
     };
@@ -407,7 +424,7 @@ fn a_node_is_not_left_for_an_owner_in_a_lost_region() {
         let (mut pending, now) = pending();
         let demands = vec![Demand { key: Key::MIN, limit: 0, ask: TokenRequest::PEEK, shadow: false }];
         let (query, caller) = (Operation::preview(vec![global(5)], demands).unwrap(), oneshot::channel().0);
-        pending.enqueue(None, query, (now, later(now, 5)), Responder::Caller(caller)).unwrap();
+        pending.enqueue(None, query, None, (now, later(now, 5)), Responder::Caller(caller)).unwrap();
         let tag = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().asks[0].tag;
         let answered_at = later(now, if has_expired { 6 } else { 2 });
         assert_eq!(pending.take_expired(answered_at).len(), usize::from(has_expired));
@@ -429,7 +446,7 @@ fn an_unconfirmed_report_is_repeated_and_not_acknowledged_while_a_node_may_retry
     for is_outage in [false, true] {
         let (mut pending, now) = pending();
         let report = usage(leasehold_limit::Operation::Report, Key::MIN);
-        pending.enqueue(None, report, (now, later(now, 1)), Responder::Caller(oneshot::channel().0)).unwrap();
+        enqueue(&mut pending, report, (now, later(now, 1)));
         let attempt = |pending: &mut PendingRequests, second, is_confirmed| {
             let now = later(now, second);
             assert!(pending.take_expired(now).is_empty());
@@ -475,7 +492,7 @@ fn usage_beside_a_check_is_acknowledged_only_if_a_node_has_confirmed_it() {
         let limits = [Check, beside].map(marked).into();
         let demand = |limit| Demand { key: Key::MIN, limit, ask: TokenRequest::exactly(1), shadow: false };
         let call = Operation::Exact { limits, what: RequestKind::Acquire(vec![demand(0), demand(1)]) };
-        pending.enqueue(None, call, (now, later(now, 1)), Responder::Caller(oneshot::channel().0)).unwrap();
+        enqueue(&mut pending, call, (now, later(now, 1)));
         let sent = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().asks.remove(0);
 
         if let Some(outcome) = outcome.clone() {
@@ -499,7 +516,7 @@ fn a_refund_waits_until_the_kept_report_of_its_counter_is_confirmed() {
     let (mut pending, now) = pending();
     for (second, operation, key) in [(0, Report, 1), (1, Refund, 1), (2, Refund, 2)] {
         let (now, caller) = (later(now, second), Responder::Caller(oneshot::channel().0));
-        pending.enqueue(None, usage(operation, Key::from_u128(key)), (now, now), caller).unwrap();
+        pending.enqueue(None, usage(operation, Key::from_u128(key)), None, (now, now), caller).unwrap();
         pending.take_expired(now);
     }
     let tags_sent = |pending: &mut PendingRequests, second| {
@@ -521,13 +538,13 @@ fn the_caller_of_a_refund_behind_a_late_report_waits_until_its_own_deadline() {
     for is_confirmed_in_time in [true, false] {
         let (mut pending, now) = pending();
         let (primary, deadline) = (StreamChoice::Primary, now + REPORT_PAUSE / 2);
-        pending
-            .enqueue(None, usage(Report, Key::MIN), (now, now), Responder::Caller(oneshot::channel().0))
-            .unwrap();
+        enqueue(&mut pending, usage(Report, Key::MIN), (now, now));
         pending.next_batch(primary, IN_FLIGHT_MAX, now).unwrap();
         pending.take_expired(now);
         let (caller, mut response) = oneshot::channel();
-        pending.enqueue(None, usage(Refund, Key::MIN), (now, deadline), Responder::Caller(caller)).unwrap();
+        pending
+            .enqueue(None, usage(Refund, Key::MIN), None, (now, deadline), Responder::Caller(caller))
+            .unwrap();
         assert_eq!(response.try_recv(), Err(oneshot::error::TryRecvError::Empty));
 
         let now = if is_confirmed_in_time { now } else { deadline };
@@ -548,7 +565,7 @@ fn a_rollback_is_repeated_only_until_its_deadline() {
     let (mut pending, now) = pending();
     let items = vec![leasehold_shard::RefundItem { key: Key::MIN, cost: 1, charged_at: Stamp(9) }];
     let rollback = Operation::Exact { limits: Vec::new(), what: RequestKind::Refund(items) };
-    pending.enqueue(None, rollback, (now, later(now, 5)), Responder::Caller(oneshot::channel().0)).unwrap();
+    enqueue(&mut pending, rollback, (now, later(now, 5)));
     let tag = pending.next_batch(StreamChoice::Primary, IN_FLIGHT_MAX, now).unwrap().asks[0].tag;
     let overloaded = Answer { tag, outcome: Outcome::Unanswered(UndecidedReason::Overloaded) };
     pending.answered(StreamChoice::Primary, overloaded, now);
