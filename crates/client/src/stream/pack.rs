@@ -8,7 +8,7 @@ use leasehold_lease::LeaseRequest;
 use leasehold_limit::Decision;
 use leasehold_limit::late::{self, WhenLate};
 use leasehold_model::{Key, Nanos, RequestId, TraceContext};
-use leasehold_shard::{Acquired, Command, Demand, RefundItem, limit_index};
+use leasehold_shard::{Acquired, Command, Demand, LimitSpec, RefundItem, limit_index};
 use leasehold_wire::lease::{
     BATCH_REQUESTS_MAX, BatchedRequest, ITEMS_MAX, REQUEST_BYTES_MAX, RequestBatch, RequestKind,
     RequestedLease, RequestedLimit, USAGE_MAX,
@@ -78,10 +78,8 @@ impl Operation {
 
     /// Whether it is still sent after its deadline: it has such a report or refund, and at most peeks beside those.
     pub(super) fn outlasts_deadline(&self) -> bool {
-        let Self::Exact { limits, what: RequestKind::Acquire(demands) } = self else { return false };
-        let outlasts =
-            |demand: &Demand| limit_of(demand, limits).is_some_and(|limit| outlasts_deadline(&limit.spec));
-        demands.iter().any(outlasts) && demands.iter().all(|demand| outlasts(demand) || demand.ask.is_peek())
+        self.acquire_demands().any(|(_, spec)| outlasts_deadline(spec))
+            && self.acquire_demands().all(|(demand, spec)| outlasts_deadline(spec) || demand.ask.is_peek())
     }
 
     /// Whether it is a check that is [still sent](late::is_sent_overdue) after `timeout`.
@@ -93,24 +91,16 @@ impl Operation {
 
     /// The counters to which it applies `operation`.
     pub(super) fn keys_under(&self, operation: leasehold_limit::Operation) -> impl Iterator<Item = Key> {
-        let (limits, demands) = match self {
-            Self::Exact { limits, what: RequestKind::Acquire(demands) } => (&limits[..], &demands[..]),
-            Self::Exact { .. } | Self::Lease { .. } => (&[][..], &[][..]),
-        };
-        let has_operation = move |demand: &&Demand| {
-            limit_of(demand, limits).is_some_and(|limit| limit.spec.limit.operation() == operation)
-        };
-        demands.iter().filter(has_operation).map(|demand| demand.key)
+        self.acquire_demands()
+            .filter(move |(_, spec)| spec.limit.operation() == operation)
+            .map(|(demand, _)| demand.key)
     }
 
-    /// Whether `acquired` leaves one of its reports or refunds undecided, which a node then keeps retrying. `None`: there is no reply.
-    pub(super) fn has_unconfirmed_usage(&self, acquired: Option<&Acquired>) -> bool {
-        let Self::Exact { limits, what: RequestKind::Acquire(demands) } = self else { return false };
-        demands.iter().enumerate().any(|(index, demand)| {
-            let decision = acquired.and_then(|acquired| acquired.decisions.get(index));
-            decision.is_none_or(|decision| *decision == Decision::NOT_EVALUATED)
-                && limit_of(demand, limits)
-                    .is_some_and(|limit| limit.spec.limit.operation().is_report_or_refund())
+    /// Whether `decisions` leave one of its reports or refunds undecided, which a node then keeps retrying.
+    pub(super) fn has_unconfirmed_usage(&self, decisions: &[Decision]) -> bool {
+        self.acquire_demands().enumerate().any(|(index, (_, spec))| {
+            spec.limit.operation().is_report_or_refund()
+                && decisions.get(index).is_none_or(|decision| *decision == Decision::NOT_EVALUATED)
         })
     }
 
@@ -128,21 +118,24 @@ impl Operation {
 
     /// The rollback of a check that was admitted too late.
     pub(super) fn rollback(&self, acquired: &Acquired) -> Option<Self> {
-        let Self::Exact { limits, what: RequestKind::Acquire(demands) } = self else { return None };
-        if !acquired.admitted {
-            return None;
-        }
-        let charges = demands.iter().zip(&acquired.decisions).filter(|(demand, decision)| {
-            decision.granted > 0
-                && limit_of(demand, limits)
-                    .is_some_and(|limit| !limit.spec.limit.operation().is_unconditional())
+        let charges = self.acquire_demands().zip(&acquired.decisions).filter(|((_, spec), decision)| {
+            acquired.admitted && decision.granted > 0 && !spec.limit.operation().is_unconditional()
         });
-        let items = charges.map(|(demand, decision)| RefundItem {
+        let items = charges.map(|((demand, _), decision)| RefundItem {
             key: demand.key,
             cost: decision.granted,
             charged_at: acquired.at,
         });
         Self::checked(Vec::new(), RequestKind::Refund(items.collect()))
+    }
+
+    /// The demands of an acquire, each with its limit. Other operations have none.
+    fn acquire_demands(&self) -> impl Iterator<Item = (&Demand, &LimitSpec)> {
+        let (limits, demands) = match self {
+            Self::Exact { limits, what: RequestKind::Acquire(demands) } => (&limits[..], &demands[..]),
+            Self::Exact { .. } | Self::Lease { .. } => (&[][..], &[][..]),
+        };
+        demands.iter().filter_map(move |demand| Some((demand, &limit_of(demand, limits)?.spec)))
     }
 
     fn checked(limits: Vec<RequestedLimit>, what: RequestKind) -> Option<Self> {
@@ -152,14 +145,6 @@ impl Operation {
             && limits.len() <= ITEMS_MAX
             && demands(&what).iter().all(has_limit);
         is_valid.then_some(Self::Exact { limits, what })
-    }
-
-    fn bytes(&self) -> usize {
-        let (limits, item_count) = match self {
-            Self::Lease { ask, .. } => (1, ask.usage.len()),
-            Self::Exact { limits, what } => (limits.len(), item_count(what)),
-        };
-        ASK_BYTES + limits * LIMIT_BYTES + item_count * ITEM_BYTES
     }
 }
 
@@ -207,11 +192,11 @@ impl Packer {
         trace: Option<TraceContext>,
         budget: Nanos,
     ) -> bool {
-        let bytes = operation.bytes();
-        let limits = match operation {
-            Operation::Lease { .. } => 1,
-            Operation::Exact { limits, .. } => limits.len(),
+        let (limits, items) = match operation {
+            Operation::Lease { ask, .. } => (1, ask.usage.len()),
+            Operation::Exact { limits, what } => (limits.len(), item_count(what)),
         };
+        let bytes = ASK_BYTES + limits * LIMIT_BYTES + items * ITEM_BYTES;
         let full = self.asks.len() >= BATCH_REQUESTS_MAX
             || self.limits.len() + limits > BATCH_REQUESTS_MAX
             || self.bytes + bytes > MESSAGE_BYTES;

@@ -342,13 +342,13 @@ impl PendingRequests {
         let is_unanswered = matches!(outcome, Outcome::Unanswered(_));
         let is_kept = is_unanswered && self.may_keep(&open);
         let node_may_retry = if let Outcome::Acquired(acquired) = &outcome {
-            open.operation.has_unconfirmed_usage(Some(acquired))
+            open.operation.has_unconfirmed_usage(&acquired.decisions)
         } else {
             // In an outage, the node keeps retrying its copies for longer than a report stays open.
             (is_unanswered && open.stage == Stage::Repeated)
                 || (outcome == Outcome::Unanswered(UndecidedReason::Unreachable)
                     && !is_kept
-                    && open.operation.has_unconfirmed_usage(None))
+                    && open.operation.has_unconfirmed_usage(&[]))
         };
         if node_may_retry {
             self.never_acknowledge(open.id);
@@ -398,7 +398,7 @@ impl PendingRequests {
                 self.open.insert(tag, now + GRACE, OpenRequest { deadline: now + GRACE, ..open });
             } else {
                 let is_outcome_unknown = open.unsent_since.is_none() && open.stage != Stage::Confirmed;
-                if is_outcome_unknown && open.operation.has_unconfirmed_usage(None) {
+                if is_outcome_unknown && open.operation.has_unconfirmed_usage(&[]) {
                     self.never_acknowledge(open.id);
                 }
                 responders.extend(open.responder);
