@@ -191,7 +191,7 @@ impl<U: Upstream> LeaseAuthority<U> {
 
     /// The proposal's acquire, if a lease may pay any of its demands.
     fn leasable<'a>(&self, Proposal { batch, terms }: &'a Proposal) -> Option<&'a Acquire> {
-        let Some(Command::Acquire(acquire)) = batch.commands.first() else { return None };
+        let acquire = acquire_of(batch)?;
         // The lease path may submit a check twice, which would record unconditional usage twice.
         let is_exact =
             acquire.id.is_some() || batch.limits.iter().any(|spec| spec.limit.operation().is_unconditional());
@@ -230,10 +230,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         proposal: Proposal,
         deadline: Instant,
     ) -> Result<ProposalReply, ProposeError> {
-        let demands = match proposal.batch.commands.first() {
-            Some(Command::Acquire(acquire)) => acquire.demands.len(),
-            Some(Command::Lease(_) | Command::Refund(_) | Command::Reset(_)) | None => 0,
-        };
+        let demands = demands_of(&proposal.batch).len();
         let reset_or_refunded_keys = reset_or_refunded_keys(&proposal);
         if self.upstream().away().is_some() {
             if let Some(usage) = usage_to_keep(proposal) {
@@ -259,13 +256,11 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Requests fallback slots for forwarded checks, so that they too have a reserve during an outage.
-    fn ensure_fallback_slots(&self, proposal: &Proposal) {
-        let Proposal { batch, terms } = proposal;
+    fn ensure_fallback_slots(&self, Proposal { batch, terms }: &Proposal) {
         if !terms.iter().any(LeaseSettings::has_reserve_or_overshoot) {
             return;
         }
-        let Some(Command::Acquire(acquire)) = batch.commands.first() else { return };
-        for demand in &acquire.demands {
+        for demand in demands_of(batch) {
             if let Some((spec, terms)) = limit_of(demand, &batch.limits, terms)
                 && terms.has_reserve_or_overshoot()
             {
@@ -402,6 +397,15 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
     fn health(&self) -> Result<(), String> {
         Ok(())
     }
+}
+
+/// The one command of a proposal's batch, if it is an acquire.
+fn acquire_of(batch: &Batch) -> Option<&Acquire> {
+    if let Some(Command::Acquire(acquire)) = batch.commands.first() { Some(acquire) } else { None }
+}
+
+fn demands_of(batch: &Batch) -> &[Demand] {
+    acquire_of(batch).map_or(&[], |acquire| &acquire.demands)
 }
 
 /// A demand's limit and lease settings. A proposal has both for each; a broken one is refused by its owner.

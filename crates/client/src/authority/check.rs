@@ -17,8 +17,8 @@ use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Repl
 use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
 
-use super::decision::{cached_denial, is_retry_time_known, lease_admission, with_grant_undone};
-use super::{LeaseAuthority, NO_TIMESTAMP};
+use super::decision::{cell_decision, is_retry_time_known, with_grant_undone};
+use super::{LeaseAuthority, NO_TIMESTAMP, acquire_of};
 use crate::Upstream;
 use crate::clock::TimeSince;
 use crate::holder::{CheckState, Spent, WaitResult};
@@ -189,9 +189,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         deadline: Instant,
     ) -> Result<(ProposalReply, Vec<Key>), ProposeError> {
         let Proposal { batch, terms } = proposal;
-        let Some(Command::Acquire(acquire)) = batch.commands.last() else {
-            return Err(ProposeError::Unreachable);
-        };
+        let acquire = acquire_of(batch).ok_or(ProposeError::Unreachable)?;
         let demands = &acquire.demands;
         let mut partial = self.take_from_cells(demands, &batch.limits, terms);
         let is_complete = |(demand, decided): (&Demand, &Option<(Decision, Source)>)| {
@@ -295,13 +293,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             let cost = demand.ask.max;
             let Some((spent, lease)) = self.holder.spend_pinned(demand.key, cost, now) else { continue };
             partial.pinned.extend(lease.map(|lease| Pinned { key: demand.key, units: cost, lease }));
-            *decided = match spent {
-                Spent::Taken { left, estimate, .. } => {
-                    Some(lease_admission(&spec.limit, cost, left, estimate))
-                }
-                Spent::Denied(denial) => Some((cached_denial(&spec.limit, cost, denial), Source::DenyCache)),
-                Spent::Miss => None,
-            };
+            *decided = cell_decision(&spec.limit, cost, spent);
         }
         partial
     }
@@ -352,13 +344,11 @@ impl<U: Upstream> LeaseAuthority<U> {
         let (spec, _) =
             self.holder.has_cell(demand.key).then(|| self.leasable_limit(demand, limits, terms))??;
         let cost = demand.ask.max;
-        match self.holder.spend(demand.key, 0, self.holder.now())? {
-            Spent::Taken { left, estimate, .. } if left >= cost.max(1) => {
-                Some(lease_admission(&spec.limit, cost, left - cost, estimate))
-            }
-            Spent::Denied(denial) => Some((cached_denial(&spec.limit, cost, denial), Source::DenyCache)),
-            Spent::Taken { .. } | Spent::Miss => None,
+        let mut spent = self.holder.spend(demand.key, 0, self.holder.now())?;
+        if let Spent::Taken { left, .. } = &mut spent {
+            *left = left.checked_sub(cost).filter(|_| *left > 0)?;
         }
+        cell_decision(&spec.limit, cost, spent)
     }
 }
 
@@ -386,7 +376,7 @@ fn set_when_late(batch: &mut Batch, when_late: WhenLate) {
 }
 
 fn is_provisional(Proposal { batch, .. }: &Proposal, proposed: &ProposalReply) -> bool {
-    matches!(batch.commands.last(), Some(Command::Acquire(acquire)) if proposed.reply.is_provisional(&batch.limits, acquire))
+    acquire_of(batch).is_some_and(|acquire| proposed.reply.is_provisional(&batch.limits, acquire))
 }
 
 /// Whether a cached denial could understate the retry time of this demand by much.

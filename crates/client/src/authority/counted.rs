@@ -15,7 +15,7 @@ use leasehold_model::Key;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refusal, Reply};
 use tokio::time::Instant;
 
-use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
+use super::{LeaseAuthority, NO_TIMESTAMP, acquire_of, limit_of};
 use crate::Upstream;
 
 /// A larger group is not split at its refunds, because each run can take a commit.
@@ -67,9 +67,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         &self,
         Proposal { batch, terms }: &'a Proposal,
     ) -> Option<Groups<'a>> {
-        let Some(Command::Acquire(Acquire { id: None, demands, .. })) = batch.commands.first() else {
-            return None;
-        };
+        let demands = &acquire_of(batch).filter(|acquire| acquire.id.is_none())?.demands;
         if !batch.limits.iter().all(|spec| spec.limit.operation().is_unconditional()) {
             return None;
         }

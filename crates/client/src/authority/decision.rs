@@ -6,6 +6,8 @@ use leasehold_limit::check::Source;
 use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter};
 use leasehold_model::Nanos;
 
+use crate::holder::Spent;
+
 /// An admission. `left` is the local tokens plus those that the owner last reported.
 pub(super) fn admission(limit: &Limit, granted: u64, left: u64, reset_after: Nanos) -> Decision {
     let cap_of_all_regions = limit.whole_cap();
@@ -21,18 +23,19 @@ pub(super) fn admission(limit: &Limit, granted: u64, left: u64, reset_after: Nan
     }
 }
 
-/// An admission from a cell that has `left` tokens after it.
-pub(super) fn lease_admission(
-    limit: &Limit,
-    cost: u64,
-    left: u64,
-    estimate: CounterEstimate,
-) -> (Decision, Source) {
-    (admission(limit, cost, left.saturating_add(estimate.beside), estimate.reset_after), Source::Lease)
+/// What a cell has decided for a request of `cost` units.
+pub(super) fn cell_decision(limit: &Limit, cost: u64, spent: Spent) -> Option<(Decision, Source)> {
+    match spent {
+        Spent::Taken { left, estimate: CounterEstimate { beside, reset_after }, .. } => {
+            Some((admission(limit, cost, left.saturating_add(beside), reset_after), Source::Lease))
+        }
+        Spent::Denied(denial) => Some((cached_denial(limit, cost, denial), Source::DenyCache)),
+        Spent::Miss => None,
+    }
 }
 
 /// A cached denial, for a request of `cost` units.
-pub(super) fn cached_denial(limit: &Limit, cost: u64, denial: Denial) -> Decision {
+fn cached_denial(limit: &Limit, cost: u64, denial: Denial) -> Decision {
     Decision {
         allowed: false,
         granted: 0,

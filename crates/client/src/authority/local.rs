@@ -9,7 +9,7 @@ use leasehold_model::Key;
 use leasehold_shard::{Demand, LimitSpec, Reply};
 use smallvec::SmallVec;
 
-use super::decision::{cached_denial, is_retry_time_known, lease_admission};
+use super::decision::{cell_decision, is_retry_time_known};
 use super::{LeaseAuthority, limit_of};
 use crate::Upstream;
 use crate::holder::Spent;
@@ -73,12 +73,8 @@ impl<U: Upstream> LeaseAuthority<U> {
     pub(super) fn spend_one(&self, key: Key, limit: &Limit, cost: u64) -> Option<(Decision, Source)> {
         let now = self.holder.now();
         let spent = self.holder.spend(key, cost, now)?;
-        let decided = match spent {
-            Spent::Taken { left, estimate, .. } => lease_admission(limit, cost, left, estimate),
-            Spent::Denied(_) if !is_retry_time_known(limit, cost) => return None,
-            Spent::Denied(denial) => (cached_denial(limit, cost, denial), Source::DenyCache),
-            Spent::Miss => return None,
-        };
+        let decided = cell_decision(limit, cost, spent)
+            .filter(|(decision, _)| decision.allowed || is_retry_time_known(limit, cost))?;
         self.record_spend(key, &spent, now);
         Some(decided)
     }
@@ -94,31 +90,24 @@ impl<U: Upstream> LeaseAuthority<U> {
             return None;
         }
         let now = self.holder.now();
-        let mut spent: SmallVec<[_; 2]> = SmallVec::new();
-        for demand in demands {
-            let Some((spec, _)) = self.spendable_limit(demand, limits, terms) else { break };
-            let Some(Spent::Taken { left, is_running_low, generation, estimate }) =
-                self.holder.spend(demand.key, demand.ask.max, now)
-            else {
-                break;
-            };
-            let decided = lease_admission(&spec.limit, demand.ask.max, left, estimate);
-            spent.push((decided, generation, is_running_low));
-        }
-        if spent.len() < demands.len() {
-            for (demand, (_, generation, _)) in demands.iter().zip(spent) {
+        let take = |demand: &Demand| {
+            let (spec, _) = self.spendable_limit(demand, limits, terms)?;
+            let spent = self.holder.spend(demand.key, demand.ask.max, now)?;
+            let Spent::Taken { generation, .. } = spent else { return None };
+            Some((cell_decision(&spec.limit, demand.ask.max, spent)?, generation, spent))
+        };
+        let taken: SmallVec<[_; 2]> = demands.iter().map_while(take).collect();
+        if taken.len() < demands.len() {
+            for (demand, (_, generation, _)) in demands.iter().zip(taken) {
                 self.meters.put_back(demand.ask.max);
                 self.holder.put_back(demand.key, demand.ask.max, generation);
             }
             return None;
         }
-        for (demand, &(.., is_running_low)) in demands.iter().zip(&spent) {
-            self.meters.decided(Source::Lease);
+        for (demand, (.., spent)) in demands.iter().zip(&taken) {
             // This may report the tokens as spent, after which they could not be put back.
-            if is_running_low {
-                self.holder.report_low_water(demand.key, now);
-            }
+            self.record_spend(demand.key, spent, now);
         }
-        Some(LocalReply::new(true, spent.iter().map(|(decided, ..)| *decided)))
+        Some(LocalReply::new(true, taken.iter().map(|(decided, ..)| *decided)))
     }
 }

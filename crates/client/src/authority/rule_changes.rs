@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use leasehold_decide::Proposal;
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::Key;
-use leasehold_shard::{Command, LimitSpec};
+use leasehold_shard::LimitSpec;
 use smallvec::SmallVec;
 
-use super::LeaseAuthority;
+use super::{LeaseAuthority, demands_of};
 use crate::Upstream;
 
 #[derive(Debug, Default)]
@@ -41,10 +41,7 @@ impl<U: Upstream> LeaseAuthority<U> {
 
     /// For a check of this process, which must drop the result when it ends.
     pub(super) fn outdate_limits_if_rules_change(&self, proposal: &Proposal) -> impl Drop + use<'_, U> {
-        let keys: SmallVec<[Key; 3]> = match proposal.batch.commands.first() {
-            Some(Command::Acquire(acquire)) => acquire.demands.iter().map(|demand| demand.key).collect(),
-            Some(Command::Lease(_) | Command::Refund(_) | Command::Reset(_)) | None => SmallVec::new(),
-        };
+        let keys: SmallVec<[Key; 3]> = demands_of(&proposal.batch).iter().map(|demand| demand.key).collect();
         // It may have waited since it was planned.
         let is_outdated = proposal
             .batch
