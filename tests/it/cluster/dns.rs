@@ -53,6 +53,11 @@ impl Names {
     fn begin_outage(&self) {
         fs::write(self.folder.path().join("hosts"), "").expect("a writable folder");
     }
+
+    fn end_outage(&self) {
+        fs::write(self.folder.path().join("hosts"), format!("{} {HOST}\n", own_address()))
+            .expect("a writable folder");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,4 +91,11 @@ async fn peers_and_sidecars_reconnect_to_a_restarted_node_while_dns_is_silent() 
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(remaining(&cluster, 0, "quota", "a").await < QUOTA);
+
+    // A sidecar that starts now knows no address, and has to wait for DNS.
+    let mut new = TestEdge::launch_at(&names.setup(), &[format!("{HOST}:{}", cluster.clients(0).port())], "");
+    new.process.wait_for_text("no connection to a node", SETTLES_WITHIN);
+    names.end_outage();
+    new.wait_until_ready();
+    assert_eq!(new.http().post("/v1/check", &body).await.status, 200);
 }
