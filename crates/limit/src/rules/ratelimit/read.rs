@@ -178,7 +178,7 @@ fn flag(fields: &Fields<'_>, name: &str, report: &mut Report<'_>) -> bool {
     let (Some(node), path) = (given(fields, name), fields.path(name)) else { return false };
     if let Some(letter @ ("y" | "Y" | "n" | "N")) = node.text() {
         report.needs_level_10(node.at, &path, "this spelling of a flag");
-        return yaml_bool(letter) == Some(true);
+        return letter.eq_ignore_ascii_case("y");
     }
     expect_one_of(node, &path, &BOOL, report).unwrap_or_default()
 }
@@ -192,15 +192,6 @@ fn whole_number(node: &Node, path: &str, report: &mut Report<'_>) -> Option<u64>
             Some(n)
         }
         None => expect_whole_number(node, path, report),
-    }
-}
-
-/// A boolean of YAML 1.1.
-fn yaml_bool(text: &str) -> Option<bool> {
-    match text {
-        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some(true),
-        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some(false),
-        _ => text.to_ascii_lowercase().parse().ok(),
     }
 }
 
@@ -352,14 +343,11 @@ fn metadata(node: &Node) -> Metadata {
         Value::Null | Value::Invalid => Metadata::Null,
         Value::List(items) => Metadata::List(items.iter().map(metadata).collect()),
         Value::Map(entries) => Metadata::Map(metadata_map(entries)),
-        Value::Scalar(text) => {
-            let number = text.parse::<f64>().ok().or_else(|| yaml_integer(text).map(|n| n as f64));
-            match (node.quoted, yaml_bool(text), number) {
-                (false, Some(truth), _) => Metadata::Bool(truth),
-                (false, _, Some(number)) if number.is_finite() => Metadata::Number(number),
-                _ => Metadata::Text(text.clone()),
-            }
-        }
+        Value::Scalar(text) => match (node.quoted, text.to_ascii_lowercase().parse(), text.parse::<f64>()) {
+            (false, Ok(truth), _) => Metadata::Bool(truth),
+            (false, _, Ok(number)) if number.is_finite() => Metadata::Number(number),
+            _ => Metadata::Text(text.clone()),
+        },
     }
 }
 

@@ -132,18 +132,6 @@ fn flags_and_numbers_are_read_as_yaml_1_1_and_their_new_spellings_need_level_10(
 }
 
 #[test]
-fn metadata_is_read_as_yaml_1_1() {
-    use rules::Metadata::{Bool, List, Number, Text};
-
-    let descriptor =
-        "{ key: a, rate_limit: { unit: day }, metadata: { m: [y, Off, 'no', 1_000, -0x10, +1.5, _1] } }";
-    let book = book(&format!("domain: api\ndescriptors: [{descriptor}]"));
-    let [no, name] = ["no", "_1"].map(|text| Text(text.into()));
-    let expected = vec![Bool(true), Bool(false), no, Number(1_000.0), Number(-16.0), Number(1.5), name];
-    assert_eq!(book.domains["api"].rules[0].ratelimit().unwrap().metadata()[0].1, List(expected));
-}
-
-#[test]
 fn documents_of_one_domain_merge_into_a_text_that_reads_by_itself() {
     let more =
         "---\ndomain: api\ndescriptors: [{ key: ip, rate_limit: { unit: day, requests_per_unit: 1 } }]";
