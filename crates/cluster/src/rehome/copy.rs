@@ -36,8 +36,6 @@ const READ_ATTEMPTS: usize = 3;
 
 /// How many counters each shard has of each domain.
 type CounterCounts = BTreeMap<(ShardId, TenantId), u64>;
-/// A demand on a target.
-type Write<'a> = (&'a Target, (Key, Operation, TokenRequest));
 
 impl Rehomer {
     /// Reads all shards and computes the new counters. The first pass excludes leased tokens, which may still be returned.
@@ -84,39 +82,22 @@ impl Rehomer {
         }
         if copied.is_none() {
             block_in_place(|| self.check_room(migration, &targets, counter_counts))?;
-            let stale = block_in_place(|| keep_leftovers(&mut targets, found));
-            self.replace(migration, &targets, &stale).await?;
+            self.reset(migration, block_in_place(|| keep_leftovers(&mut targets, found))).await?;
         }
         Ok(targets)
     }
 
-    /// Resets counters that an earlier migration left at the targets' keys, because copying can only raise their usage. They get
-    /// their inherited usage in the same log entry, because another node's migration may switch to them at any time.
-    ///
-    /// `stale` is sorted by shard, and has the time at which each was read.
-    async fn replace(
-        &self,
-        migration: &Migration,
-        targets: &Targets,
-        stale: &[(Key, Stamp)],
-    ) -> Result<(), RehomeError> {
-        let by_shard =
-            stale.chunk_by(|one, other| migration.shards.of(one.0) == migration.shards.of(other.0));
-        for stale in by_shard.flat_map(|stale| stale.chunks(CHUNK)) {
+    /// Resets counters that an earlier migration left at the targets' keys, because copying can only raise
+    /// their usage. `keys` are sorted by shard.
+    async fn reset(&self, migration: &Migration, keys: Vec<Key>) -> Result<(), RehomeError> {
+        for keys in keys.chunks(CHUNK) {
             if !migration.is_before_switch(&self.context.control()) {
                 break;
             }
-            let mut imports = Vec::new();
-            for &(key, at) in stale {
-                let Some(target) = targets.get(&key) else { continue };
-                imports.extend(target.all_charges(at).into_iter().map(|(charged_at, units)| {
-                    (target, (key, Operation::Import(charged_at), TokenRequest::exactly(units)))
-                }));
-            }
-            // A repeated proposal may apply only the reset. The first pass then finds these keys unused, and fills them.
-            let reset = Command::Reset(Reset { keys: stale.iter().map(|&(key, _)| key).collect() });
-            let written = self.write(vec![reset], imports, Instant::now() + REQUEST_TIMEOUT).await;
-            written.ok_or_else(|| RehomeError::Write(migration.shards.of(stale[0].0)))?;
+            let batch =
+                Batch { commands: vec![Command::Reset(Reset { keys: keys.to_vec() })], ..Batch::default() };
+            let replies = self.router.propose(batch, Instant::now() + REQUEST_TIMEOUT).await;
+            replies.map_err(|_| RehomeError::Write(migration.shards.of(keys[0])))?;
         }
         Ok(())
     }
@@ -202,36 +183,25 @@ impl Rehomer {
         let Ok(Reply::Acquired(peeked)) = self.router.preview(&peeking, &acquire, deadline).await else {
             return None;
         };
-        self.write(Vec::new(), writes(migration, targets, copied, &peeked), deadline).await
-    }
-
-    /// Proposes `commands` and then `writes` to their shard, in one batch.
-    async fn write(
-        &self,
-        mut commands: Vec<Command>,
-        writes: Vec<Write<'_>>,
-        deadline: Instant,
-    ) -> Option<()> {
         let (mut limits, mut demands) = (Vec::new(), Vec::new());
-        for (target, (key, operation, ask)) in writes {
+        for (target, (key, operation, ask)) in writes(migration, targets, copied, &peeked) {
             demands.push(Demand { key, limit: limits.len().try_into().ok()?, ask, shadow: true });
             limits.push(spec_with(target, operation));
         }
-        let acquires =
-            demands.chunks(CHUNK).map(|demands| Acquire { demands: demands.to_vec(), ..Acquire::default() });
-        commands.extend(acquires.map(Command::Acquire));
-        if commands.is_empty() {
+        if demands.is_empty() {
             return Some(());
         }
-        let replies =
-            self.router.propose(Batch { limits, commands, ..Batch::default() }, deadline).await.ok()?;
-        replies.iter().all(|reply| matches!(reply, Reply::Acquired(_) | Reply::Reset(_))).then_some(())
+        let acquires =
+            demands.chunks(CHUNK).map(|demands| Acquire { demands: demands.to_vec(), ..Acquire::default() });
+        let batch = Batch { limits, commands: acquires.map(Command::Acquire).collect(), ..Batch::default() };
+        let replies = self.router.propose(batch, deadline).await.ok()?;
+        replies.iter().all(|reply| matches!(reply, Reply::Acquired(_))).then_some(())
     }
 }
 
 /// Notes the counters that were found at the targets' keys, each with whether it is stale and when it was read. Returns those
-/// to replace.
-fn keep_leftovers(targets: &mut Targets, found: Vec<(Arc<Counter>, bool, Stamp)>) -> Vec<(Key, Stamp)> {
+/// to reset.
+fn keep_leftovers(targets: &mut Targets, found: Vec<(Arc<Counter>, bool, Stamp)>) -> Vec<Key> {
     let mut stale = Vec::new();
     for (counter, is_stale_copy, at) in found {
         // A copy that only lags is kept, because a concurrent migration may rely on it.
@@ -239,7 +209,7 @@ fn keep_leftovers(targets: &mut Targets, found: Vec<(Arc<Counter>, bool, Stamp)>
             Some(target) if !is_stale_copy || target.begins_with(&counter, at) => {
                 target.leftover = Some(counter)
             }
-            Some(_) | None => stale.extend(is_stale_copy.then_some((counter.key, at))),
+            Some(_) | None => stale.extend(is_stale_copy.then_some(counter.key)),
         }
     }
     stale
@@ -267,7 +237,7 @@ fn writes<'a>(
     targets: &[(Key, &'a Target)],
     copied: Option<&'a Targets>,
     Acquired { at, decisions, .. }: &Acquired,
-) -> Vec<Write<'a>> {
+) -> Vec<(&'a Target, (Key, Operation, TokenRequest))> {
     let (at, peeked, mut writes) = (*at, targets.iter().zip(decisions), Vec::new());
     let charge = |key, target, (charged_at, units)| {
         let operation = match copied {

@@ -24,6 +24,8 @@ pub(super) struct Migration {
     pub(super) shards: Shards,
     old_shares: Option<ShareMap>,
     shares: ShareMap,
+    /// Any node can raise the feature level, so another may be writing the same copies.
+    raises_level: bool,
     /// The old and new shards of each region whose shards change. If there are no old ones, its counters could be on any
     /// shard.
     moved: Vec<(Vec<ShardId>, Vec<ShardId>)>,
@@ -44,6 +46,7 @@ impl Migration {
             shards: control.layout()?.shards,
             old_shares: control.share_map(),
             shares: Control::share_map_at(level, next)?,
+            raises_level: level != control.feature_level(),
             moved: homes.filter(|(before, after)| before != after).collect(),
             tenants_with_shares: rules
                 .iter()
@@ -71,6 +74,7 @@ impl Migration {
     pub(super) fn is_stale_copy_at_new_key(&self, key: Key, spec: &LimitSpec) -> bool {
         is_share_or_copy(spec)
             && self.is_replicated()
+            && !self.raises_level
             && self.shares.holds(key)
             && self.old_shares.as_ref().is_none_or(|old| !old.holds(key))
     }
@@ -161,21 +165,22 @@ mod tests {
     use crate::rehome::usage::tests::counter;
 
     #[test]
-    fn a_copy_at_a_new_key_is_stale_unless_it_is_in_use() {
+    fn a_copy_at_a_new_key_is_stale_unless_another_node_may_be_writing_it() {
         let divided = ShareMap::new(&[0, 0, 1, 1]).unwrap();
         let (shares, other_homes) = (divided.clone().replicated(), ShareMap::new(&[0, 1, 2, 2]).unwrap());
         let mut spec = counter(&Algorithm::SlidingLog, 5, &[]).spec.clone();
         spec.limit = spec.limit.with_region_copy(RegionCopy::new(0, 2, Consistency::Eventual).unwrap());
-        for (old_shares, is_stale) in [
-            (None, true),
-            (Some(other_homes.replicated()), true),
-            (Some(shares.clone()), false),
-            (Some(divided), true),
+        for (old_shares, raises_level, is_stale) in [
+            (None, false, true),
+            (Some(other_homes.replicated()), false, true),
+            (Some(shares.clone()), false, false),
+            (Some(divided), true, false),
         ] {
             let migration = Migration {
                 shards: Shards::new(4).unwrap(),
                 old_shares,
                 shares: shares.clone(),
+                raises_level,
                 moved: Vec::new(),
                 tenants_with_shares: BTreeSet::new(),
                 tenants_with_regional_rules: BTreeSet::new(),

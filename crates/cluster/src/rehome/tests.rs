@@ -2,7 +2,7 @@
 
 use leasehold_limit::{Algorithm, Decision, Limit, Operation, TokenRequest};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
-use leasehold_shard::{self as shard, Acquire, Batch, Demand, LimitSpec, Reset, hold_key};
+use leasehold_shard::{self as shard, Acquire, Batch, Demand, LimitSpec, hold_key};
 
 use super::*;
 use crate::Cluster;
@@ -71,33 +71,6 @@ impl Fixture {
         let shard::Reply::Acquired(acquired) = reply else { panic!("{reply:?}") };
         (acquired.at, acquired.decisions[0])
     }
-
-    async fn check(&self, key: Key, cost: u64) -> u64 {
-        self.acquire(&[(key, spec(Operation::Check), cost)]).await.1.remaining
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_copies_of_a_failed_level_raise_do_not_outlast_a_reset() {
-    let _permit = limit_concurrent_clusters().await;
-    let cluster = Fixture::start(FeatureLevels::REPLICATED_USAGE - 1).await;
-    let keys = [1, 2, 3].map(|high| Key { high, ..KEY });
-    for key in keys {
-        cluster.check(key, 30).await;
-    }
-    cluster.migrate(async { Reply::Refused(Refusal::NeedsLevel(0)) }).await;
-    cluster.apply(Vec::new(), shard::Command::Reset(Reset { keys: keys[..2].to_vec() })).await;
-    cluster.check(keys[1], 10).await;
-    cluster.check(keys[2], 10).await;
-
-    cluster.migrate(async { Reply::Done }).await;
-
-    for (key, remaining) in keys.into_iter().zip([100, 90, 60]) {
-        for region in 0..2 {
-            assert_eq!(cluster.check(cluster.copy_of(key, region), 0).await, remaining, "{key:?}");
-        }
-    }
-    cluster.node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

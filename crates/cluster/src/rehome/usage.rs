@@ -107,8 +107,10 @@ impl Target {
     ) -> Charges {
         let shown = self.spec.limit.cap().saturating_sub(peek.remaining);
         let missing = if peek.reset_after == Nanos::ZERO {
-            if keeps_dates {
-                return self.all_charges(at);
+            let has_limit = |source: &&Counter| source.spec.limit.has_same_parameters(&self.spec.limit);
+            let source = self.charges(at).1.filter(|_| keeps_dates).filter(has_limit);
+            if let Some(charge) = source.and_then(Counter::as_one_charge) {
+                return vec![charge];
             }
             self.usage(at)
         } else if let Some(leftover) = &self.leftover {
@@ -123,15 +125,6 @@ impl Target {
             peek.remaining.saturating_sub(self.remaining(at))
         };
         self.newest_charges(missing, at)
-    }
-
-    /// The charges that give a fresh counter the inherited usage, if it can be charged in the past.
-    pub(super) fn all_charges(&self, at: Stamp) -> Charges {
-        let source =
-            self.charges(at).1.filter(|source| source.spec.limit.has_same_parameters(&self.spec.limit));
-        source
-            .and_then(Counter::as_one_charge)
-            .map_or_else(|| self.newest_charges(self.usage(at), at), |charge| vec![charge])
     }
 
     /// The newest `units` tokens of the inherited usage. Merged charges get the later timestamp.
