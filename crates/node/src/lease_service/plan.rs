@@ -40,12 +40,16 @@ pub(super) struct Planner<'a> {
 pub(super) struct SettledSessions(BTreeMap<u128, u64>);
 
 impl SettledSessions {
-    pub(super) fn acknowledge(&mut self, settled: Settled) {
-        if self.0.len() >= SESSIONS_MAX && !self.0.contains_key(&settled.session) {
+    /// Takes the watermarks of one message, whose requests need all of them.
+    pub(super) fn acknowledge(&mut self, watermarks: &[Settled]) {
+        let new = watermarks.iter().filter(|settled| !self.0.contains_key(&settled.session));
+        if self.0.len() + new.count() > SESSIONS_MAX {
             self.0.clear();
         }
-        let below = self.0.entry(settled.session).or_default();
-        *below = settled.below.max(*below);
+        for settled in watermarks.iter().take(SESSIONS_MAX) {
+            let below = self.0.entry(settled.session).or_default();
+            *below = settled.below.max(*below);
+        }
     }
 
     fn of(&self, session: u128) -> Option<Settled> {

@@ -254,11 +254,9 @@ impl<O: Owners> SidecarStream<O> {
                 self.level >= if map.is_replicated() { COPIES_LEVEL } else { SHARES_LEVEL },
             );
         }
-        for settled in &asks.settled {
-            self.sessions.acknowledge(*settled);
-            if let Some(broker) = &self.shared.broker {
-                broker.acknowledge(*settled);
-            }
+        self.sessions.acknowledge(&asks.settled);
+        if let Some(broker) = &self.shared.broker {
+            asks.settled.iter().for_each(|settled| broker.acknowledge(*settled));
         }
         self.count(&asks);
         self.answer_locally(&mut asks);

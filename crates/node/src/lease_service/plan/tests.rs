@@ -48,7 +48,7 @@ fn demand(low: u64, limit: u32) -> Demand {
 fn planned(request: RequestKind) -> Option<Work> {
     let mut sessions = SettledSessions::default();
     for (session, below) in [(1, 7), (1, 6), (2, 9)] {
-        sessions.acknowledge(Settled { session, below });
+        sessions.acknowledge(&[Settled { session, below }]);
     }
     let is_broker_for = &|key: Key, _| key.low == BROKERED;
     Planner { edge: EDGE, limits: &limits(), sessions: &sessions, allows_reset: false, is_broker_for }
@@ -113,7 +113,10 @@ fn a_broker_takes_all_lease_requests_but_those_for_a_fallback_slot() {
 #[test]
 fn the_newest_session_is_known_however_many_came_before() {
     let mut sessions = SettledSessions::default();
-    (1..5_000).rev().for_each(|session| sessions.acknowledge(Settled { session, below: 1 }));
+    for old in (1..5_000).rev() {
+        sessions.acknowledge(&[old, old - 1].map(|session| Settled { session, below: 1 }));
+        assert!(sessions.of(old).is_some());
+    }
     assert!(sessions.0.len() <= SESSIONS_MAX);
     // Only a check from a known session qualifies for an answer from memory. Any other id was chosen by a caller.
     let what = RequestKind::Acquire(vec![demand(0, 1)]);
