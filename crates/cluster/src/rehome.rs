@@ -111,7 +111,7 @@ impl Rehomer {
     /// While this node leads the control group, reassigns shards when regions are added or removed. Never returns.
     pub(crate) async fn run(self) {
         let mut retry_after = RETRY_AFTER_MIN;
-        let (started, mut seen_regions) = (Instant::now(), BTreeSet::new());
+        let (started, mut seen_regions, mut has_logged_wait) = (Instant::now(), BTreeSet::new(), false);
         loop {
             sleep(POLL_INTERVAL).await;
             let (control, term) = (self.context.control(), self.context.runner.term_led(GroupId::CONTROL));
@@ -119,8 +119,11 @@ impl Rehomer {
             // A restored cluster starts as one node. Its other regions would lose their regional counters with their shards.
             let mut homes = control.map().shards.iter().filter_map(|shard| shard.home.as_ref());
             if started.elapsed() < self.context.replace_after
-                && homes.any(|home| !seen_regions.contains(home))
+                && let Some(region) = homes.find(|home| !seen_regions.contains(*home))
             {
+                if term.is_some() && !std::mem::replace(&mut has_logged_wait, true) {
+                    tracing::info!(%region, "regions are not changed until this one has a node, or `replace_after_seconds` pass");
+                }
                 continue;
             }
             let Some(next) = self.next_homes(&control) else { continue };

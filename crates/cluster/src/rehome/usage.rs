@@ -164,7 +164,10 @@ impl Target {
                 whole.push((source.charges_under(&self.spec, at), source));
             }
         }
-        let most_used = whole.into_iter().max_by_key(|(charges, source)| (sum(charges), source.spec.version));
+        // A renewal changes only the date of a charge.
+        let most_used = whole.into_iter().max_by_key(|(charges, source)| {
+            (sum(charges), source.spec.version, charges.last().map(|&(charged_at, _)| charged_at))
+        });
         match most_used {
             Some((charges, source)) if (whole_version, sum(&charges)) > of_shares => (charges, Some(source)),
             Some(_) | None => (vec![(at, of_shares.1)], None),

@@ -122,6 +122,13 @@ fn a_copy_that_was_recreated_empty_under_newer_rules_does_not_replace_the_others
 }
 
 #[test]
+fn a_copy_that_has_not_heard_of_a_renewal_does_not_replace_the_others() {
+    let mut target = target(&counter(&Algorithm::SlidingLog, 1, &[(5, 1)]));
+    target.sources.push(counter(&Algorithm::SlidingLog, 1, &[(1, 1)]));
+    assert_eq!(target.charges(second(9)).0, [(second(5), 1)]);
+}
+
+#[test]
 fn the_charge_of_a_crash_on_the_new_shard_hides_no_usage() {
     for (algorithm, n, used, at) in [
         (Algorithm::FixedWindow(Window::Epoch), 1_000, 1_300, 9),
