@@ -16,6 +16,9 @@ use super::time::{TimeFormat, may_be_a_date};
 /// Field names whose meaning is cached. Further ones are looked up on every line.
 const NAMES_MAX: usize = 1_000;
 
+/// More than the ranks of all spellings of all synonyms.
+const RANKS_PER_DEPTH: usize = 100;
+
 /// Names that mean the same, as [`normalize_name`] spells them, the preferred one first.
 const SYNONYMS: [&[&str]; 10] = [
     &[
@@ -26,9 +29,9 @@ const SYNONYMS: [&[&str]; 10] = [
         "starttime",
         "startutc",
         "datetime",
+        "msec",
         "timeiso8601",
         "timelocal",
-        "msec",
         "createdat",
         "eventtime",
         "epoch",
@@ -420,7 +423,7 @@ impl Fields {
                 || field.ends_with(&format!("_{ending}"));
             is_unit.then_some((stem, *unit_exponent))
         });
-        let is_forwarded = FORWARDED.contains(&&*leaf);
+        let is_forwarded = is_forwarded_for(field);
         let rank = |index: usize, slot: &Slot| {
             let wanted = slot.field.as_ref().unwrap_or(&slot.name);
             let normalized = normalize_name(wanted);
@@ -435,11 +438,14 @@ impl Fields {
             let spellings = [Some(&*whole), stem, leaf].into_iter();
             let mut matches = spellings.flat_map(|spelling| names().map(move |name| Some(name) == spelling));
             let last_resort = (is_forwarded && group == Some(&ADDRESSES)).then_some(usize::MAX);
-            if field == wanted {
-                Some(0)
-            } else {
-                matches.position(|found| found).map(|rank| rank + 1).or(last_resort)
+            // Traefik's `time` is when the line was written.
+            if index == TIME && takes_synonyms && field == "StartUTC" {
+                return Some(0);
             }
+            // A deeper field is more likely from the client, such as `req.query.url` beside `req.url`.
+            let depth = field.matches('.').count().saturating_sub(1);
+            let by_name = || matches.position(|found| found).map(|rank| rank + 2 + depth * RANKS_PER_DEPTH);
+            (field == wanted).then_some(1).or_else(by_name).or(last_resort)
         };
         let unit_exponent = with_unit.map(|(_, unit_exponent)| unit_exponent);
         let slots = self.slots.iter().enumerate();
@@ -479,6 +485,10 @@ impl Fields {
 /// A name without case and punctuation.
 fn normalize_name(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+pub(crate) fn is_forwarded_for(field: &str) -> bool {
+    FORWARDED.contains(&&*normalize_name(field.rsplit('.').next().unwrap_or(field)))
 }
 
 /// Whether a time field's value has a time of day, unlike a duration or a bare date.

@@ -6,6 +6,7 @@ mod json;
 mod text;
 
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
+use percent_encoding::percent_decode_str;
 
 use super::fields::{Fields, Record};
 
@@ -67,14 +68,21 @@ impl Parser {
     }
 }
 
-/// CloudFront separates values with tabs, and IIS with spaces.
+/// CloudFront separates values with tabs, and IIS with spaces. Each has its own way to escape a space.
 fn w3c_row(names: &[String], line: &str, fields: &mut Fields) -> Result<Record, String> {
+    let is_cloudfront = line.contains('\t');
     let values: Vec<_> =
-        if line.contains('\t') { line.split('\t').collect() } else { line.split_whitespace().collect() };
+        if is_cloudfront { line.split('\t').collect() } else { line.split_whitespace().collect() };
     if values.len() != names.len() {
         return Err(format!("it has {} values and #Fields names {}", values.len(), names.len()));
     }
-    fields.record(names.iter().map(String::as_str).zip(values))
+    let decoded = names.iter().zip(values).map(|(name, value)| match name.as_str() {
+        "cs(User-Agent)" if is_cloudfront => percent_decode_str(value).decode_utf8_lossy(),
+        "cs(User-Agent)" => value.replace('+', " ").into(),
+        _ => value.into(),
+    });
+    let decoded: Vec<_> = decoded.collect();
+    fields.record(names.iter().zip(&decoded).map(|(name, value)| (&**name, &**value)))
 }
 
 impl Csv {

@@ -8,7 +8,8 @@ fn check(line: &str, proxies: Option<&str>, (attribute, expected): (&str, &str),
     let time = TimeFormat { layout: None, zone: jiff::tz::TimeZone::UTC };
     let fields = Fields::new(&BTreeSet::from([attribute]), &[], &[], time).unwrap();
     let mut fields = fields.with_trusted_proxies(proxies.map(str::to_owned).as_slice()).unwrap();
-    let record = Parser::default().parse(line, &mut fields).unwrap().unwrap();
+    let mut parser = Parser::default();
+    let record = line.lines().find_map(|line| parser.parse(line, &mut fields).unwrap()).unwrap();
     assert_eq!(record.values[0].as_deref(), Some(expected));
     let warnings = fields.warnings().concat();
     assert!(warning.map_or(warnings.is_empty(), |text| warnings.contains(text)), "{warnings}");
@@ -170,5 +171,46 @@ fn a_wrapped_line_wins_over_the_time_of_its_shipper() {
             assert_eq!(wrapped(outer, inner), 1_772_618_400, "{outer} around {inner}");
         }
         assert_eq!(wrapped(outer, "created_at"), 1_772_668_800, "{outer} around a payload");
+    }
+}
+
+#[test]
+fn the_start_of_a_request_and_the_finest_time_win() {
+    let traefik = r#"{"StartUTC":"2026-03-04T10:00:00.5Z","time":"2026-03-04T10:09:00Z"}"#;
+    assert_eq!(seconds(traefik, &[], None), 1_772_618_400);
+    assert_eq!(seconds(traefik, &[("time".to_owned(), "time".to_owned())], None), 1_772_618_940);
+    let nginx = r#"{"msec":"1772618400.2","time_local":"04/Mar/2026:10:09:00 +0000"}"#;
+    assert_eq!(seconds(nginx, &[], None), 1_772_618_400);
+}
+
+#[test]
+fn what_a_client_sends_does_not_replace_its_path_or_address() {
+    let line = r#"{"ts":1772618400,"req":{"url":"/login","remoteAddress":"203.0.113.7","query":{"url":"/a","ip":"192.0.2.1"}}}"#;
+    check(line, None, ("path", "/login"), None);
+    check(line, None, ("ip", "203.0.113.7"), None);
+    let line = r#"{"ts":1772618400,"request":{"remote_ip":"10.0.0.1","headers":{"X-Forwarded-For":["192.0.2.1","203.0.113.7"]}}}"#;
+    check(line, Some("10.0.0.0/8"), ("ip", "203.0.113.7"), None);
+}
+
+#[test]
+fn the_header_of_rfc_5424_is_not_part_of_the_line() {
+    let envoy = r#"[2026-03-04T10:00:00.000Z] "GET / HTTP/1.1" 200 - 0 1 2 3 "203.0.113.7" "c" "id" "h" "10.0.0.1:80""#;
+    for message in [envoy, r#"{"ts":1772618400,"ip":"203.0.113.7"}"#] {
+        for data in ["-", r#"[origin ip="192.0.2.1"][meta n="1"]"#] {
+            let line = format!("<190>1 2026-03-04T10:00:00Z web1 envoy 812 - {data} {message}");
+            check(&line, None, ("ip", "203.0.113.7"), None);
+        }
+    }
+}
+
+#[test]
+fn a_user_agent_in_the_w3c_format_is_decoded() {
+    for row in ["2026-03-04\t10:00:00\tBad%20Bot/1.0", "2026-03-04 10:00:00 Bad+Bot/1.0"] {
+        check(
+            &format!("#Fields: date time cs(User-Agent)\n{row}"),
+            None,
+            ("user_agent", "Bad Bot/1.0"),
+            None,
+        );
     }
 }

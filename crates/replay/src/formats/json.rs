@@ -7,7 +7,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::text;
-use crate::fields::is_log_time;
+use crate::fields::{is_forwarded_for, is_log_time};
 
 /// The members in which Docker, journald and log shippers put a program's line.
 const MESSAGES: [&str; 5] = ["log", "message", "MESSAGE", "@message", "textPayload"];
@@ -74,6 +74,10 @@ fn flatten<'a>(
             flat.push((path, source().map_or_else(|| number.to_string(), str::to_owned)));
         }
         Value::Bool(_) | Value::Number(_) => flat.push((path, value.to_string())),
+        // The first line of this header is the client's own.
+        Value::Array(items) if items.len() > 1 && is_forwarded_for(&path) => {
+            flat.push((path, items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(", ")));
+        }
         Value::Array(items) => {
             let first =
                 || serde_json::from_str::<Vec<&RawValue>>(source()?).ok()?.first().map(|item| item.get());

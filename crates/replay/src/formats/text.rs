@@ -38,6 +38,7 @@ fn unescaped(value: &str) -> Cow<'_, str> {
 
 /// Removes what Docker Compose, kubectl, a CRI runtime or syslog puts before a program's output.
 pub(super) fn without_prefix(line: &str) -> &str {
+    let line = after_syslog_header(line).unwrap_or(line);
     let head = line.split(['"', '{']).next().unwrap_or(line);
     // An IPv6 address can end in `::`.
     let tag = head.split_once(" | ").map(|(service, _)| service.len() + 3).or_else(|| {
@@ -51,6 +52,13 @@ pub(super) fn without_prefix(line: &str) -> &str {
         rest = after.trim_start();
     }
     rest
+}
+
+/// RFC 5424: `<PRIORITY>1 TIME HOST PROGRAM PID MESSAGE-ID`, and then `-` or structured data in brackets.
+fn after_syslog_header(line: &str) -> Option<&str> {
+    let (_priority, header) = line.strip_prefix('<')?.split_once(">1 ")?;
+    let data = header.splitn(6, ' ').nth(5)?;
+    data.strip_prefix("- ").or_else(|| Some(data.strip_prefix('[')?.split_once("] ")?.1))
 }
 
 fn is_iso_time(word: &str) -> bool {
