@@ -52,8 +52,8 @@ static_resources:
               # Each route sends one descriptor, whose entries are the attributes that rules.yaml names. Descriptors are
               # matched separately, so a second one without the key would count as a request without a key.
               #
-              # A prefix would also take /login.css. Applications may ignore a trailing slash and ;parameters.
-              - match: { safe_regex: { regex: "/login/?(;.*)?" } }
+              # A prefix would also take /login.css. Applications may ignore case, a trailing slash and ;parameters.
+              - match: { safe_regex: { regex: "(?i)(/;[^/]*)*/login/?(;.*)?" } }
                 route:
                   cluster: application
                   rate_limits:

@@ -1,4 +1,4 @@
-# A pod with a service, Envoy in front of it and a Leasehold sidecar. Needs Kubernetes 1.29 (sidecars that end last).
+# A pod with a service, Envoy in front of it and a Leasehold sidecar. Needs Kubernetes 1.30 (sidecars that end last, and `sleep` hooks).
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -75,6 +75,11 @@ spec:
         command: [envoy, --config-path, /etc/envoy/envoy.yaml]
         ports:
         - { name: http, containerPort: 10000 }
+        readinessProbe:
+          tcpSocket: { port: http }
+        # Requests still arrive until every node has removed this pod from its endpoints.
+        lifecycle:
+          preStop: { sleep: { seconds: 5 } }
         volumeMounts:
         # kubectl create configmap shop-envoy --from-file=envoy.yaml
         - { name: envoy-config, mountPath: /etc/envoy, readOnly: true }
@@ -82,6 +87,8 @@ spec:
       - name: service
         # Yours, listening on 127.0.0.1:8080.
         image: ghcr.io/example/shop:1
+        lifecycle:
+          preStop: { sleep: { seconds: 5 } }
       volumes:
       - name: edge-config
         configMap: { name: shop-edge }

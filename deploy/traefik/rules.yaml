@@ -2,6 +2,8 @@
 domain: traefik
 # While a counter's owner is unreachable, each process enforces the limit on the traffic that it sees.
 on_unavailable: best_effort
+# Many applications take /Login and /login/ for /login.
+normalize: { path: [strip_trailing_slash, lowercase] }
 limits:
   # Each client address may try to log in three times in five seconds.
   - name: login

@@ -4,8 +4,11 @@ use super::backend::{ADDRESS_BURST, KEY_BURST, LOGIN_BURST, node};
 use super::client::Client;
 use super::proxy::Proxy;
 
-const LOGIN_SPELLINGS: [&str; 8] = [
+const LOGIN_SPELLINGS: [&str; 11] = [
     "//login",
+    "/login/",
+    "/Login",
+    "/;a/login",
     "/%6cogin",
     "/%6C%6F%67%69%6E",
     "/./login",

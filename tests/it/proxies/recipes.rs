@@ -72,6 +72,9 @@ async fn users_behind_a_cdn_are_counted_apart_and_cannot_choose_their_address() 
                 assert_eq!(outcome.admitted(), sent < LOGIN_BURST, "{:?}{appended}: {outcome:?}", proxy.kind);
             }
         }
+        let long_list = format!("{}203.0.113.1", "198.51.100.9, ".repeat(30));
+        let outcome = Client::new(proxy).at(CDN).with("x-forwarded-for", long_list).get("/login").await;
+        assert!(!outcome.admitted(), "{:?}: {outcome:?}", proxy.kind);
     }
 }
 
