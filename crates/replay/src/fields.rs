@@ -16,8 +16,10 @@ use super::time::{TimeFormat, may_be_a_date};
 /// Field names whose meaning is cached. Further ones are looked up on every line.
 const NAMES_MAX: usize = 1_000;
 
+/// Fields inside these come from the client, or describe the log's file. They yield to all others.
+const PAYLOAD_PARENTS: [&str; 5] = ["query", "querystringparameters", "params", "body", "file"];
 /// More than the ranks of all spellings of all synonyms.
-const RANKS_PER_DEPTH: usize = 100;
+const PAYLOAD_RANK: usize = 100;
 
 /// Names that mean the same, as [`normalize_name`] spells them, the preferred one first.
 const SYNONYMS: [&[&str]; 10] = [
@@ -327,7 +329,7 @@ impl Fields {
         let without_unit = value.trim_end_matches(char::is_alphabetic).trim_end();
         self.slots[TIME].field.is_none()
             && self.time.layout.is_none()
-            && name.eq_ignore_ascii_case("time")
+            && ["time", "msec"].iter().any(|ambiguous| name.eq_ignore_ascii_case(ambiguous))
             && without_unit.parse::<f64>().is_ok_and(|number| number < UNIX_TIME_MIN)
     }
 
@@ -424,6 +426,9 @@ impl Fields {
             is_unit.then_some((stem, *unit_exponent))
         });
         let is_forwarded = is_forwarded_for(field);
+        let is_payload =
+            field.rsplit('.').skip(1).any(|parent| PAYLOAD_PARENTS.contains(&&*normalize_name(parent)));
+        let first_rank = if is_payload { PAYLOAD_RANK } else { 2 };
         let rank = |index: usize, slot: &Slot| {
             let wanted = slot.field.as_ref().unwrap_or(&slot.name);
             let normalized = normalize_name(wanted);
@@ -442,9 +447,7 @@ impl Fields {
             if index == TIME && takes_synonyms && field == "StartUTC" {
                 return Some(0);
             }
-            // A deeper field is more likely from the client, such as `req.query.url` beside `req.url`.
-            let depth = field.matches('.').count().saturating_sub(1);
-            let by_name = || matches.position(|found| found).map(|rank| rank + 2 + depth * RANKS_PER_DEPTH);
+            let by_name = || matches.position(|found| found).map(|rank| rank + first_rank);
             (field == wanted).then_some(1).or_else(by_name).or(last_resort)
         };
         let unit_exponent = with_unit.map(|(_, unit_exponent)| unit_exponent);

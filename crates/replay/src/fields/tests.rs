@@ -144,6 +144,7 @@ fn a_duration_named_time_is_not_the_time_of_the_request() {
     for (line, expected) in [
         (r#"{"time":0.003,"timestamp":"2026-03-04T10:00:00Z"}"#, 1_772_618_400),
         (r#"{"Time":46085,"ts":1772618400}"#, 1_772_618_400),
+        (r#"{"msec":12,"time_local":"04/Mar/2026:10:00:00 +0000"}"#, 1_772_618_400),
         (r#"{"time":"12ms","ts":1772618400}"#, 1_772_618_400),
         (r#"{"time":"1.5 µs","ts":1772618400}"#, 1_772_618_400),
         (r#"{"time":"0.003","time_local":"04/Mar/2026:10:00:00 +0000"}"#, 1_772_618_400),
@@ -188,6 +189,9 @@ fn what_a_client_sends_does_not_replace_its_path_or_address() {
     let line = r#"{"ts":1772618400,"req":{"url":"/login","remoteAddress":"203.0.113.7","query":{"url":"/a","ip":"192.0.2.1"}}}"#;
     check(line, None, ("path", "/login"), None);
     check(line, None, ("ip", "203.0.113.7"), None);
+    check(r#"{"ts":1772618400,"req":{"url":"/login"},"query":{"url":"/a"}}"#, None, ("path", "/login"), None);
+    let kong = r#"{"ts":1772618400,"request":{"headers":{"host":"a.test"}},"service":{"host":"up.test"}}"#;
+    check(kong, None, ("host", "a.test"), None);
     let line = r#"{"ts":1772618400,"request":{"remote_ip":"10.0.0.1","headers":{"X-Forwarded-For":["192.0.2.1","203.0.113.7"]}}}"#;
     check(line, Some("10.0.0.0/8"), ("ip", "203.0.113.7"), None);
 }
@@ -195,7 +199,7 @@ fn what_a_client_sends_does_not_replace_its_path_or_address() {
 #[test]
 fn the_header_of_rfc_5424_is_not_part_of_the_line() {
     let envoy = r#"[2026-03-04T10:00:00.000Z] "GET / HTTP/1.1" 200 - 0 1 2 3 "203.0.113.7" "c" "id" "h" "10.0.0.1:80""#;
-    for message in [envoy, r#"{"ts":1772618400,"ip":"203.0.113.7"}"#] {
+    for message in [envoy, "\u{feff}{\"ts\":1772618400,\"ip\":\"203.0.113.7\"}", "at=info ip=203.0.113.7"] {
         for data in ["-", r#"[origin ip="192.0.2.1"][meta n="1"]"#] {
             let line = format!("<190>1 2026-03-04T10:00:00Z web1 envoy 812 - {data} {message}");
             check(&line, None, ("ip", "203.0.113.7"), None);

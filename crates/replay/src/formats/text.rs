@@ -58,7 +58,8 @@ pub(super) fn without_prefix(line: &str) -> &str {
 fn after_syslog_header(line: &str) -> Option<&str> {
     let (_priority, header) = line.strip_prefix('<')?.split_once(">1 ")?;
     let data = header.splitn(6, ' ').nth(5)?;
-    data.strip_prefix("- ").or_else(|| Some(data.strip_prefix('[')?.split_once("] ")?.1))
+    let message = data.strip_prefix("- ").or_else(|| Some(data.strip_prefix('[')?.split_once("] ")?.1))?;
+    Some(message.trim_start_matches('\u{feff}'))
 }
 
 fn is_iso_time(word: &str) -> bool {
@@ -183,7 +184,7 @@ fn logfmt(line: &str) -> Option<Pairs<'_>> {
         found.extend(request_line(value).filter(|_| name == "request"));
         rest = after.trim_start();
     }
-    let time = line.split(' ').next().filter(|word| is_iso_time(word));
+    let time = line.split(' ').take(2).find(|word| is_iso_time(word));
     (found.len() > 1).then(|| found.into_iter().chain(time.map(|time| ("log.time", time))).collect())
 }
 
