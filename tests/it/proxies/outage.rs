@@ -126,15 +126,15 @@ async fn fails_as_declared(proxy: &Proxy, instance: usize, case: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nginx_asks_once_for_each_request_after_all_of_its_nodes_were_late() {
+async fn nginx_asks_two_nodes_for_each_request_after_all_of_its_nodes_were_late() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     silent.set_nonblocking(true).unwrap();
     let address = silent.local_addr().unwrap();
     let server = format!("server {address} max_fails=0;");
-    let config = Config::new(Kind::Nginx, address, Timeout::Shipped).replace(&server, &server.repeat(2));
+    let config = Config::new(Kind::Nginx, address, Timeout::Shipped).replace(&server, &server.repeat(3));
     let Some(proxy) = Proxy::start(vec![config]).await else { return };
     let connections = || silent.incoming().map_while(Result::ok).count();
     connections();
     assert_eq!(Client::new(&proxy).admitted_of(3, "/").await, 3);
-    assert_eq!(connections(), 3);
+    assert_eq!(connections(), 2 * 3);
 }
