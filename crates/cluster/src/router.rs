@@ -110,6 +110,9 @@ impl Router {
         };
         let core = leasehold_router::Router::new(host, meters);
         leasehold_task::spawn(deliver::run(core.clone(), stop.clone()));
+        leasehold_task::spawn(
+            stop.clone().run_until_cancelled_owned(deliver::report_connections(core.clone())),
+        );
         leasehold_task::spawn(stop.clone().run_until_cancelled_owned(frames::run(core.clone(), outgoing)));
         leasehold_task::spawn(transfers::run(core.clone(), started, stop.clone()));
         Self { core, _stop_on_drop: Arc::new(stop.clone().drop_guard()), stop }

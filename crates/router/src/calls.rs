@@ -191,6 +191,10 @@ impl Calls {
         self.groups.get(&group)?.route.last_leader()
     }
 
+    pub(crate) fn reconnected(&mut self, node: NodeId) {
+        self.groups.values_mut().for_each(|group| group.route.reconnected(node));
+    }
+
     /// Queues a call. Also returns whether the host must be woken to poll.
     pub(crate) fn start(
         &mut self,

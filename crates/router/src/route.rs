@@ -12,7 +12,7 @@ use crate::Time;
 
 /// How long a node is skipped after a timeout: about the length of an election.
 const SKIP_SILENT_FOR: Duration = Duration::from_millis(600);
-/// How long an unreachable node is skipped. Reconnecting is quick.
+/// How long an unreachable node is skipped, unless it is reconnected sooner.
 const SKIP_UNREACHABLE_FOR: Duration = Duration::from_millis(50);
 /// How long a node is skipped after it replied that it does not lead.
 const SKIP_FOLLOWER_FOR: Duration = Duration::from_millis(20);
@@ -105,6 +105,11 @@ impl Route {
         let timeouts = self.timeouts.get(&node).copied().unwrap_or(0);
         let doubled = TIMEOUT_MIN * (1 << timeouts.min(DOUBLINGS_MAX));
         doubled.max((self.latency * LATENCY_FACTOR).min(TIMEOUT_MAX))
+    }
+
+    /// Stops skipping a node.
+    pub(crate) fn reconnected(&mut self, node: NodeId) {
+        self.avoided.remove(&node);
     }
 
     /// Records the outcome of an attempt at `node`.

@@ -110,6 +110,11 @@ impl<H: Host> Router<H> {
         self.0.calls.lock().respond(id, response, now);
     }
 
+    /// There is a new connection to `node`, so it is tried again at once.
+    pub fn reconnected(&self, node: NodeId) {
+        self.0.calls.lock().reconnected(node);
+    }
+
     /// Fails all calls and refuses later ones. A call that may have been applied gets an unknown
     /// outcome.
     pub fn stop(&self) {

@@ -5,13 +5,14 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use leasehold_consensus::transport::{CallError, Refusal};
+use leasehold_consensus::transport::{CallError, PeerEvent, Refusal};
 use leasehold_model::NodeId;
 use leasehold_router::{
     AttemptError, Count, Group, Host as _, Message, MessageId, Request, Response, Router,
 };
 use leasehold_wire::entry::encode_traced;
 use leasehold_wire::peer::{CommandRequest, LeaderResponse, Payload, PreviewRequest};
+use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +22,18 @@ use crate::peers::calls;
 pub(super) async fn run(router: Router<NodeHost>, stop: CancellationToken) {
     stop.run_until_cancelled(leasehold_task::repolling(pin!(deliver_all(&router)))).await;
     router.stop();
+}
+
+/// Tells the router of each new connection to a peer.
+pub(super) async fn report_connections(router: Router<NodeHost>) {
+    let mut events = router.host().transport.events();
+    loop {
+        match events.recv().await {
+            Ok(PeerEvent::Up(node)) => router.reconnected(node),
+            Ok(PeerEvent::Down(_)) | Err(RecvError::Lagged(_)) => {}
+            Err(RecvError::Closed) => return,
+        }
+    }
 }
 
 async fn deliver_all(router: &Router<NodeHost>) {

@@ -8,6 +8,7 @@ mod early;
 
 use std::future::Future;
 use std::io;
+use std::iter::successors;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -49,8 +50,9 @@ const LAST_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 /// For this long after an append, messages that only advance the commit index are skipped; the next append or heartbeat
 /// carries it. This is half a heartbeat interval, so the lease and the follower lag by at most 1.5 intervals.
 const COMMIT_INDEX_DELAY: Nanos = Nanos::from_millis(50);
-/// Pause before a node that couldn't be reached is tried again.
-const RETRY_DELAY: Duration = Duration::from_millis(150);
+/// The pause before a node that couldn't be reached is tried again doubles between these. Commits may wait for it.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(2);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(150);
 
 type RpcError<E = RaftError<u64>> = RPCError<u64, EmptyNode, E>;
 
@@ -199,10 +201,15 @@ impl Replica {
         }
         if let Some(append_task) = self.append_task.as_ref().filter(|task| task.can_answer(&request)) {
             if append_task.previous == request.prev_log_id {
-                return self.finish_append_task(vote, last).await;
+                match self.finish_append_task(vote, last).await {
+                    // The link may have come back since.
+                    Err(Failure::Call(error)) if error.unsent() => {}
+                    reply => return reply.map_err(rpc_error),
+                }
+            } else {
+                // It starts later in the log, so its failure says nothing about this request.
+                let _ = self.finish_append_task(vote, append_task.last).await;
             }
-            // It starts later in the log, so its failure says nothing about this request.
-            let _ = self.finish_append_task(vote, append_task.last).await;
         }
         if let Some(reply) = self.progress.lock().acknowledged.and_then(|known| known.implied_reply(&request))
         {
@@ -212,7 +219,7 @@ impl Replica {
         if is_placeholder(&request) || is_bulk(&request, &payload) {
             self.progress.lock().acknowledged = None;
             self.append_task = Some(AppendTask::bulk(self.peer.clone(), request));
-            return self.finish_append_task(vote, last).await;
+            return self.finish_append_task(vote, last).await.map_err(rpc_error);
         }
         self.append_task.take_if(|_| last.is_some());
         let reply =
@@ -226,13 +233,11 @@ impl Replica {
         &mut self,
         vote: Vote<u64>,
         last: Option<LogId<u64>>,
-    ) -> Result<AppendEntriesResponse<u64>, RpcError> {
+    ) -> Result<AppendEntriesResponse<u64>, Failure> {
         let append_task = self.append_task.as_mut().expect("a transfer was started");
         let (sent, reply) = (append_task.started, append_task.reply(last).await);
         self.append_task = None;
-        reply
-            .map_err(rpc_error)
-            .inspect(|reply| self.note_reply(reply, last.map(|last| Acknowledged { vote, last, sent })))
+        reply.inspect(|reply| self.note_reply(reply, last.map(|last| Acknowledged { vote, last, sent })))
     }
 
     /// `appended` is `None` for a heartbeat.
@@ -400,7 +405,7 @@ impl RaftNetwork<RaftTypes> for Replica {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(RETRY_DELAY))
+        Backoff::new(successors(Some(RETRY_DELAY_MIN), |&delay| Some(RETRY_DELAY_MAX.min(2 * delay))))
     }
 }
 

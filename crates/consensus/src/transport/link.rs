@@ -34,6 +34,8 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// Bounds how long it takes to reconnect to a restarted peer.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(800);
+/// A connection that has lasted this long is reopened at once, because checks wait for it.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// An outage of a link is logged once, if it lasts longer than a restart.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
@@ -139,10 +141,14 @@ impl Link {
                 Ok(stream) => {
                     backoff = BACKOFF_MIN;
                     tracing::debug!(peer = node.0, address = target, "connected");
+                    let opened = Instant::now();
                     let error =
                         self.run_connection(inner, node, Path::Direct, stream, forced_disconnects).await;
                     tracing::debug!(peer = node.0, %error, "connection ended");
                     warn_at = Some(Instant::now() + WARN_AFTER);
+                    if opened.elapsed() >= STABLE_AFTER {
+                        continue;
+                    }
                 }
                 Err(error) if warn_at.take_if(|at| *at <= Instant::now()).is_some() => {
                     tracing::warn!(peer = node.0, address = target, %error, "cannot connect to a peer");

@@ -30,7 +30,7 @@ async fn start_as(identity: Option<Identity>, at: &str) -> Transport {
     transport
 }
 
-pub(super) async fn start(node: u64) -> Transport {
+pub(crate) async fn start(node: u64) -> Transport {
     start_as(Some(Identity { cluster: CLUSTER, node: NodeId(node) }), "127.0.0.1:0").await
 }
 
@@ -42,7 +42,7 @@ pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-pub(super) async fn connect(from: &Transport, node: u64, to: SocketAddr) {
+pub(crate) async fn connect(from: &Transport, node: u64, to: SocketAddr) {
     from.set_peer(NodeId(node), &to.to_string());
     until("connected", || from.peers().contains(&(NodeId(node), true))).await;
 }
@@ -79,6 +79,22 @@ async fn a_call_to_another_cluster_fails() {
     one.set_peer(NodeId(2), &two.address().to_string());
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(echo(&one, 2, b"").await, Err(CallError::Unreachable));
+}
+
+#[tokio::test]
+async fn a_connection_that_has_lasted_is_reopened_without_a_pause() {
+    let (one, two) = pair().await;
+    // While a blocking task runs, a paused clock does not move by itself.
+    let (_running, stopped) = std::sync::mpsc::channel::<()>();
+    let timeout = tokio::task::spawn_blocking(move || stopped.recv_timeout(TIMEOUT));
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(1)).await;
+    let mut events = one.events();
+    two.isolate(false);
+    tokio::select! {
+        () = async { while events.recv().await != Ok(PeerEvent::Up(NodeId(2))) {} } => {}
+        _ = timeout => panic!("it waits for a timer"),
+    }
 }
 
 #[tokio::test]

@@ -25,6 +25,15 @@ fn the_replicas_leader_is_tried_first_and_then_the_last_one_that_answered() {
 }
 
 #[test]
+fn a_leader_whose_connection_broke_is_tried_again_once_it_is_reconnected() {
+    let (mut route, now) = (Route::default(), Time(0));
+    route.record_attempt(NodeId(1), Attempt::Unreachable, now);
+    assert_eq!(pick(&mut route, now), Some(2));
+    route.reconnected(NodeId(1));
+    assert_eq!(pick(&mut route, now), Some(1));
+}
+
+#[test]
 fn a_hint_is_followed_and_who_gave_it_is_passed_over_for_a_moment() {
     let (mut route, now) = (Route::default(), Time(0));
     route.record_attempt(NodeId(1), Attempt::Redirected { hint: Some(NodeId(3)) }, now);

@@ -3,12 +3,12 @@
 
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, Entry, EntryPayload};
-use tokio::net::TcpListener;
 
 use super::*;
 use crate::disk::sim::SimDisk;
 use crate::log::{Log, LogConfig};
-use crate::transport::{Plain, TransportConfig};
+use crate::transport::Access;
+use crate::transport::tests::{connect, start};
 
 fn log_id(index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(3, 1), index)
@@ -55,18 +55,26 @@ fn entries_before_an_acknowledged_one_are_not_sent() {
     assert_eq!(acknowledged().implied_reply(&request(2, Vec::new())), None, "a heartbeat renews the lease");
 }
 
-#[tokio::test]
-async fn a_deposed_leader_sends_no_entries() {
+/// Node 2, as `transport` reaches it.
+fn peer_of(transport: Transport) -> Peer {
     let log =
         Log::open_on(Arc::new(SimDisk::new()), LogConfig::default(), Arc::new(|error| panic!("{error}")));
-    let (group, config) = (GroupId(1), TransportConfig { identity: None, seed: 1, secure: Arc::new(Plain) });
-    let mut peer = Peer {
-        transport: Transport::start(TcpListener::bind("127.0.0.1:0").await.unwrap(), config).unwrap(),
-        group,
-        store: GroupStore::new(log.unwrap(), group),
+    Peer {
+        transport,
+        group: GroupId(1),
+        store: GroupStore::new(log.unwrap(), GroupId(1)),
         leader_lease: Arc::new(LeaderLease::new(Nanos::from_secs(1), Stamp::ZERO)),
         node: 2,
-    };
+    }
+}
+
+fn replica_of(peer: Peer) -> Replica {
+    Replica { peer, followers: Arc::default(), progress: Arc::default(), append_task: None }
+}
+
+#[tokio::test]
+async fn a_deposed_leader_sends_no_entries() {
+    let mut peer = peer_of(start(1).await);
     let entry = |index| Entry { log_id: log_id(index), payload: EntryPayload::Blank };
     peer.store.blocking_append((0..6).map(entry)).await.unwrap();
     for (vote, is_deposed) in [(Vote::new_committed(3, 1), false), (Vote::new(4, 2), true)] {
@@ -74,13 +82,26 @@ async fn a_deposed_leader_sends_no_entries() {
         let sent = append_task::read_and_send(&peer, request(2, vec![entry(5)])).await;
         assert_eq!(matches!(sent, Err(Failure::EntriesGone)), is_deposed, "a placeholder: {sent:?}");
 
-        let mut replica = Replica {
-            peer: peer.clone(),
-            followers: Arc::default(),
-            progress: Arc::default(),
-            append_task: None,
-        };
+        let mut replica = replica_of(peer.clone());
         let error = replica.replicate(request(2, vec![entry(3)]), Duration::from_secs(1)).await.unwrap_err();
         assert_eq!(error.to_string().contains(&Failure::EntriesGone.to_string()), is_deposed, "{error}");
     }
+}
+
+#[tokio::test]
+async fn an_early_append_that_found_no_connection_is_sent_again_at_once() {
+    let (leader, follower) = (start(1).await, start(2).await);
+    follower.register(Kind::APPEND, Access::Members, async |_| {
+        Ok(raft::encode(&messages::append_reply(&AppendEntriesResponse::Success)))
+    });
+    let mut peer = peer_of(leader.clone());
+    peer.store.save_vote(&Vote::new_committed(3, 1)).await.unwrap();
+    let request = request(2, vec![Entry { log_id: log_id(3), payload: EntryPayload::Blank }]);
+    let early = AppendTask::early(peer.clone(), &request, raft::encode(&messages::append_request(&request)));
+    tokio::task::yield_now().await;
+    connect(&leader, 2, follower.address()).await;
+
+    let mut replica = replica_of(peer);
+    replica.progress.lock().early = Some(early);
+    assert_eq!(replica.replicate(request, Duration::from_secs(10)).await, Ok(AppendEntriesResponse::Success));
 }
