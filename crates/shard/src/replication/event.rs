@@ -310,6 +310,12 @@ impl Frame {
         }
     }
 
+    /// Leaves its events out. Its acknowledgements then count only at a peer that has them already.
+    pub fn drop_events(&mut self) {
+        self.first_position = self.first_position.saturating_add(self.events.len() as u64);
+        self.events = Vec::new();
+    }
+
     /// Moves its timestamps as if it had been sent at `now`.
     pub(super) fn shift_timestamps(&mut self, now: Stamp) {
         let shift = |stamp: &mut Stamp| *stamp = now.before(self.sent_at.since(*stamp));
