@@ -35,23 +35,54 @@ const LEADERSHIP_BAN_MAX: Duration = Duration::from_secs(600);
 /// A peer that takes longer to report its delay does not count as fast.
 const PEER_DELAY_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// This node's recent delays.
+#[derive(Default)]
+struct Delays {
+    /// For each second, newest first.
+    window: [Nanos; WINDOW_SECONDS],
+    /// The time of a sync in the last second that had any.
+    last_sync: Nanos,
+    seconds_since_sync: u32,
+}
+
+impl Delays {
+    fn add(&mut self, stall: Nanos, sync: Option<Nanos>) {
+        self.last_sync = sync.unwrap_or(self.last_sync);
+        self.seconds_since_sync = if sync.is_some() { 0 } else { self.seconds_since_sync.saturating_add(1) };
+        self.window.rotate_right(1);
+        self.window[0] = if self.is_disk_idle() { stall } else { stall.max(self.last_sync) };
+    }
+
+    /// A quiet node does not sync in every second.
+    const fn is_disk_idle(&self) -> bool {
+        self.seconds_since_sync > 1
+    }
+
+    fn least(&self) -> Nanos {
+        self.window.into_iter().min().unwrap_or(Nanos::ZERO)
+    }
+
+    /// The median. An idle disk is no faster than at its last sync, or busy nodes would look slow beside it.
+    fn for_peers(&self) -> Nanos {
+        let mut sorted = self.window;
+        sorted.sort_unstable();
+        let median = sorted[WINDOW_SECONDS / 2];
+        if self.is_disk_idle() { median.max(self.last_sync) } else { median }
+    }
+}
+
 /// Runs until the node stops.
 pub(super) async fn watch(inner: Arc<Inner>) {
     let Some(services) = inner.services.get() else { return };
     let (stalls, reported) = (start_probe(), serve(&inner));
-    let (mut tick, mut window) = (each_second(), [Nanos::ZERO; WINDOW_SECONDS]);
-    let (mut leadership_ban, mut slow_at, mut last_sync) = (LEADERSHIP_BAN_MIN, None::<Instant>, None);
+    let (mut tick, mut delays) = (each_second(), Delays::default());
+    let (mut leadership_ban, mut slow_at) = (LEADERSHIP_BAN_MIN, None::<Instant>);
     loop {
         tick.tick().await;
-        let (stall, sync) = (Nanos(stalls.swap(0, Relaxed)), inner.log.take_sync_time());
-        // A quiet node does not sync in every second.
-        let sync = sync.or(std::mem::replace(&mut last_sync, sync)).unwrap_or(Nanos::ZERO);
-        window.rotate_right(1);
-        window[0] = stall.max(sync);
-        let mut sorted = window;
-        sorted.sort_unstable();
-        reported.store(sorted[WINDOW_SECONDS / 2].0, Relaxed);
-        if sorted[0] >= SLOW_MIN && is_outlier(sorted[0], &delays_of_peers(&inner).await) {
+        let stall = Nanos(stalls.swap(0, Relaxed));
+        delays.add(stall, inner.log.take_sync_time());
+        reported.store(delays.for_peers().0, Relaxed);
+        if delays.least() >= SLOW_MIN && is_outlier(delays.least(), &delays_of_peers(&inner).await) {
             if !inner.alarms.is_raised(Alarm::Slow) {
                 let is_relapse = slow_at.is_some_and(|at| at.elapsed() < leadership_ban + LEADERSHIP_BAN_MAX);
                 leadership_ban = if is_relapse {
@@ -61,7 +92,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
                 };
             }
             slow_at = Some(Instant::now());
-            let (stall, sync) = (stall.millis_ceil(), sync.millis_ceil());
+            let (stall, sync) = (stall.millis_ceil(), delays.last_sync.millis_ceil());
             let text = format!(
                 "it is slower than its peers and gives up leadership: stalls of {stall} ms, disk syncs of {sync} ms; check its CPU quota and disk"
             );
@@ -125,6 +156,15 @@ fn probe(stalls_ns: &Weak<AtomicU64>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_idle_node_with_a_slow_disk_is_neither_slow_nor_fast() {
+        let (mut delays, sync) = (Delays::default(), Nanos::from_millis(30));
+        (0..WINDOW_SECONDS).for_each(|_| delays.add(Nanos::ZERO, Some(sync)));
+        assert_eq!((delays.least(), delays.for_peers()), (sync, sync));
+        (0..60).for_each(|_| delays.add(Nanos::ZERO, None));
+        assert_eq!((delays.least(), delays.for_peers()), (Nanos::ZERO, sync));
+    }
 
     #[test]
     fn a_node_is_slow_only_beside_a_fast_majority() {
