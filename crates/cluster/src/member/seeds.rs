@@ -5,6 +5,7 @@
 //! only raises an alarm, because it may be the right one, as after a restore.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,15 +81,47 @@ fn missing_members(inner: &Inner, me: NodeId) -> Vec<NodeId> {
 
 /// The addresses behind the seeds at which a member of any cluster answers, and that member.
 async fn ask_all(inner: &Inner, me: Identity) -> Vec<(String, Identity)> {
+    let (SeedAddresses { connected, unknown }, mut calls) = (look_up(inner).await, Vec::new());
+    for address in unknown {
+        calls.push(invite(inner, me, address));
+    }
+    let connected = connected.into_iter().map(|(address, node)| (address, Identity { node, ..me }));
+    connected.chain(join_all(calls).await.into_iter().flatten()).collect()
+}
+
+/// The addresses behind the seeds.
+#[derive(Default)]
+pub(super) struct SeedAddresses {
+    /// Of this node and the members that it is connected to. Under one name for all nodes, asking them too would cost each
+    /// node a handshake with every other.
+    connected: Vec<(String, NodeId)>,
+    pub(super) unknown: Vec<String>,
+}
+
+pub(super) async fn look_up(inner: &Inner) -> SeedAddresses {
     let mut lookups = Vec::new();
     for seed in &inner.bootstrap_state.discovery_request().seeds {
         lookups.push(resolve::addresses_to_dial(seed));
     }
-    let mut calls = Vec::new();
-    for address in join_all(lookups).await.concat() {
-        calls.push(invite(inner, me, address));
+    let addresses = join_all(lookups).await.concat();
+    let (peers, members) = (inner.transport.peers(), inner.gossip.members());
+    let is_connected = |node: NodeId| node == inner.data.node() || peers.contains(&(node, true));
+    let connected: BTreeMap<String, NodeId> = members
+        .live()
+        .filter(|member| is_connected(member.id))
+        .filter_map(|member| {
+            let port = member.profile.peer_address.rsplit_once(':')?.1.parse().ok()?;
+            Some((SocketAddr::new(member.gossip_address.ip(), port).to_string(), member.id))
+        })
+        .collect();
+    let mut found = SeedAddresses::default();
+    for address in addresses {
+        match connected.get(&address) {
+            Some(&node) => found.connected.push((address, node)),
+            None => found.unknown.push(address),
+        }
     }
-    join_all(calls).await.into_iter().flatten().collect()
+    found
 }
 
 /// Invites the node at `address`. Returns who it is, if it belongs to any cluster already.

@@ -320,10 +320,16 @@ pub(crate) async fn run(
                     Err(text) => text,
                 }
             }
-            (Step::Join { seed, cluster }, _) => match join(local, transport, &seed, Some(cluster)).await {
-                Ok(joined) => return Ok(joined),
-                Err(text) => text,
-            },
+            (Step::Join { seeds, cluster }, _) => {
+                let mut first_reason = None;
+                for seed in &seeds {
+                    match join(local, transport, seed, Some(cluster)).await {
+                        Ok(joined) => return Ok(joined),
+                        Err(text) => first_reason = first_reason.or(Some(text)),
+                    }
+                }
+                first_reason.unwrap_or_default()
+            }
             (Step::Wait(text), _) => text,
         };
         if text == last_message {

@@ -26,8 +26,8 @@ pub(crate) enum SeedResponse {
 pub(crate) enum Step {
     /// Accept this bootstrap record, which names this node.
     Accept(BootstrapRecord),
-    /// Join an existing cluster through this seed.
-    Join { seed: String, cluster: ClusterId },
+    /// Join an existing cluster through one of these seeds. Any of them may be cut off from its leader.
+    Join { seeds: Vec<String>, cluster: ClusterId },
     /// Bootstrap a cluster with these initial members.
     Bootstrap(Vec<NodeRecord>),
     /// Retry later. The message says what the node is waiting for.
@@ -45,8 +45,8 @@ pub(crate) fn next_bootstrap_step(
     let formed = formed(responses);
     match formed.as_slice() {
         [] => forming(me, responses),
-        [(seed, cluster), others @ ..] if others.iter().all(|(_, other)| other == cluster) => {
-            Step::Join { seed: seed.clone(), cluster: *cluster }
+        [(_, cluster), others @ ..] if others.iter().all(|(_, other)| other == cluster) => {
+            Step::Join { seeds: formed.iter().map(|(seed, _)| seed.clone()).collect(), cluster: *cluster }
         }
         several => Step::Wait(conflicting_clusters(several)),
     }

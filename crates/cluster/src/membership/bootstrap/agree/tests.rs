@@ -186,7 +186,7 @@ fn an_existing_cluster_is_joined_despite_missing_seeds() {
         responses.clear();
         responses.insert(seed_address(1), SeedResponse::Reply(BootstrapStateReply::Formed(ClusterId(5))));
     };
-    assert_eq!(next_step(0, change), Step::Join { seed: seed_address(1), cluster: ClusterId(5) });
+    assert_eq!(next_step(0, change), Step::Join { seeds: vec![seed_address(1)], cluster: ClusterId(5) });
 }
 
 #[test]
@@ -220,5 +220,5 @@ fn a_node_missing_from_the_bootstrap_record_joins() {
         2,
         BootstrapStateReply::Founding(bootstrap_record(5, vec![discovery_request(0, 77, 3).record])),
     );
-    assert_eq!(next_step(0, change), Step::Join { seed: seed_address(2), cluster: ClusterId(5) });
+    assert_eq!(next_step(0, change), Step::Join { seeds: vec![seed_address(2)], cluster: ClusterId(5) });
 }
