@@ -53,7 +53,9 @@ pub(super) async fn run(inner: Arc<Inner>) {
         if contact == LeaderContact::NotMember && was_leaving(&inner) {
             // A leaving node is removed from the group only when its decommission is done. Its record may be gone by now,
             // so registering would add it again. The flag makes the process exit.
-            inner.decommissioned.send_replace(true);
+            if inner.readiness.has_left_control_group(inner.clock.boot()) {
+                inner.decommissioned.send_replace(true);
+            }
         } else if let Some(leader) = leader
             && (contact == LeaderContact::NotMember || stalled || is_stale(&inner, &control))
         {
@@ -79,6 +81,7 @@ async fn poll_leader(inner: &Inner, services: &Services) -> Option<Leader> {
     candidates.reverse();
     for _ in 0..ATTEMPTS_MAX {
         let Some(node) = candidates.pop() else { break };
+        dial_if_unknown(inner, node);
         let Some(replica) = control_replica(inner, node).await else { continue };
         if replica.serving {
             inner.readiness.record_first_commit_index(replica.committed);
@@ -93,6 +96,15 @@ async fn poll_leader(inner: &Inner, services: &Services) -> Option<Leader> {
         candidates.extend(replica.leader.filter(|leader| *leader != me && *leader != node));
     }
     None
+}
+
+/// The leader may have joined while this node was declared dead, and then sends it no state. A later poll finds it connected.
+fn dial_if_unknown(inner: &Inner, node: NodeId) {
+    if !inner.transport.peers().iter().any(|&(peer, _)| peer == node)
+        && let Some(member) = inner.gossip.members().get(node).filter(|member| member.is_live())
+    {
+        inner.transport.set_peer(node, &member.profile.peer_address);
+    }
 }
 
 async fn control_replica(inner: &Inner, node: NodeId) -> Option<ReplicaStatus> {

@@ -59,8 +59,7 @@ impl Readiness {
         }
         let membership_unconfirmed_for =
             current.membership_confirmed_at.map_or(Nanos::MAX, |at| now.since(at));
-        // A voter that becomes a learner is outside the group for a moment, which must not affect readiness.
-        if membership_unconfirmed_for > LEADER_TIMEOUT && current.outside_control_group {
+        if self.has_left_control_group(now) {
             return Err("the control group's leader says that this node is not in the group".to_owned());
         }
         if membership_unconfirmed_for > LEADER_TIMEOUT
@@ -73,6 +72,11 @@ impl Readiness {
             );
         }
         current.caught_up.unwrap_or_else(|| Err("this node's replicas are catching up".to_owned()))
+    }
+
+    /// A voter that becomes a learner is outside the group for a moment, which does not count.
+    pub(super) fn has_left_control_group(&self, now: BootTime) -> bool {
+        self.membership_unconfirmed_for(now) > LEADER_TIMEOUT && self.0.lock().outside_control_group
     }
 
     pub(super) fn is_caught_up(&self) -> bool {

@@ -78,6 +78,34 @@ async fn a_node_that_was_replaced_rejoins_but_one_that_was_removed_while_running
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_node_rejoins_while_a_node_that_it_has_never_met_leads_the_control_group() {
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_and_joiner_setups(3, 1);
+    let mut nodes = start_all(&setups[..3]).await;
+    await_healthy(&nodes).await;
+    let id = nodes[2].node();
+    nodes[2].0.kill().await;
+    nodes[2] = setups[3].start().await;
+    await_healthy(&nodes).await;
+    run(&nodes[0], Command::SetStanding { node: id, standing: NodeState::Dead, by: "the planner".into() })
+        .await;
+    await_control_state(&nodes[0], "its replicas are rebuilt", |control| replica_count(control, id) == 0)
+        .await;
+    until("the new node leads", async || {
+        for node in &nodes[..2] {
+            let runner = &node.0.services().unwrap().runner;
+            // Only the leader can, and only once the new node votes.
+            let _ = runner.transfer(GroupId::CONTROL, nodes[2].node(), Duration::from_secs(2)).await;
+        }
+        nodes[2].0.services().unwrap().runner.is_leader(GroupId::CONTROL)
+    })
+    .await;
+    nodes.push(setups[2].start().await);
+    await_healthy(&nodes).await;
+    stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_copy_of_a_shard_is_not_replaced_and_is_taken_back_after_a_forced_removal() {
     let _permit = limit_concurrent_clusters().await;
     let mut setups = seed_setups(2);
