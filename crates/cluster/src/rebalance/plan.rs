@@ -1,12 +1,13 @@
 //! The planner: a reconciliation loop on the control group's leader, which moves replicas and replaces dead nodes.
 //!
-//! Invariant: its actions are a pure function (`decide`) of the control state, the group leaders' status and node liveness.
-//! No step relies on the memory of an earlier pass, so the planner can stop anywhere and the next leader continues.
+//! Invariant: its actions are a pure function (`decide`) of the control state, the group leaders' status, node liveness and
+//! the target map. The target can be computed again, so the planner can stop anywhere and the next leader continues.
 
 mod decide;
 mod members;
 mod memory;
 mod moves;
+mod target;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +86,7 @@ async fn pass(context: &Arc<Context>, control: &Arc<Control>, memory: &mut State
         leader_candidates_changed: *known != may_lead,
     };
     let balances_leaders = view.half_connected();
-    let actions = decide(&view);
+    let actions = decide(&view, &mut memory.target);
     memory.had_actions = !actions.is_empty();
     if execute(context, actions).await && balances_leaders {
         memory.may_lead = Some(may_lead);

@@ -10,6 +10,7 @@ use leasehold_wire::peer::{BootstrapRecord, Change};
 
 use crate::membership::reconcile::first_map;
 
+use super::target::Target;
 use super::view::{Action, PlannerInput};
 use super::{members, moves};
 
@@ -17,7 +18,7 @@ use super::{members, moves};
 pub(super) const PLANNER_AUTHOR: &str = "the planner";
 
 /// Returns no action if the cluster has converged or the planner has to wait.
-pub(crate) fn decide(view: &PlannerInput<'_>) -> Vec<Action> {
+pub(crate) fn decide(view: &PlannerInput<'_>, target: &mut Target) -> Vec<Action> {
     if view.control.cluster().is_none() {
         return view.bootstrap_record.and_then(create).map(Action::Propose).into_iter().collect();
     }
@@ -25,7 +26,7 @@ pub(crate) fn decide(view: &PlannerInput<'_>) -> Vec<Action> {
     actions.extend(members::declare_unreachable_dead(view).map(Action::Propose));
     actions.extend(members::finish_decommissions(view).into_iter().map(Action::Propose));
     actions.extend(members::control_group_changes(view));
-    actions.extend(moves::shard_actions(view));
+    actions.extend(moves::shard_actions(view, target));
     actions
 }
 

@@ -1,6 +1,6 @@
-//! The planner's state between passes: when each node was last alive, and whether to poll the replicas.
+//! The planner's state between passes: when each node was last alive, whether to poll the replicas, and the target map.
 //!
-//! Invariant: this state can be lost safely. The planner then polls again and restarts its timers.
+//! Invariant: this state can be lost safely. The planner then polls again, restarts its timers and computes a new target.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use leasehold_placement::NodeState;
 use tokio::time::Instant;
 
 use super::Liveness;
+use super::target::Target;
 use crate::context::Context;
 
 /// How often an idle planner polls the replicas.
@@ -32,6 +33,7 @@ pub(super) struct StateBetweenPasses {
     pub(super) control: Option<Arc<Control>>,
     /// Whether the last pass produced actions.
     pub(super) had_actions: bool,
+    pub(super) target: Target,
 }
 
 impl StateBetweenPasses {

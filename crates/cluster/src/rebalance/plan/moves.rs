@@ -10,12 +10,11 @@ use std::time::Duration;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::Command;
 use leasehold_model::{Epoch, NodeId, ShardId};
-use leasehold_placement::{
-    Move, MoveBounds, Phase, Progress, ShardMap, Step, assign, next_steps, prefer_leaders, with_next_homes,
-};
+use leasehold_placement::{Move, MoveBounds, Phase, Progress, ShardMap, Step, next_steps, prefer_leaders};
 use leasehold_wire::peer::Change;
 
 use super::decide::request_to_leader;
+use super::target::Target;
 use super::view::{Action, GroupView, PlannerInput};
 
 /// A move is cancelled if its target is unreachable for this long, because the number of concurrent moves is limited.
@@ -32,7 +31,7 @@ enum Need {
 }
 
 /// The next actions for all shards.
-pub(super) fn shard_actions(view: &PlannerInput<'_>) -> Vec<Action> {
+pub(super) fn shard_actions(view: &PlannerInput<'_>, target: &mut Target) -> Vec<Action> {
     let Some(layout) = view.control.layout() else { return Vec::new() };
     if !view.half_connected() {
         return Vec::new();
@@ -50,7 +49,7 @@ pub(super) fn shard_actions(view: &PlannerInput<'_>) -> Vec<Action> {
     }
     match next_map(view, &replicas) {
         Some(map) => actions.push(Action::Propose(Command::SetMap { map })),
-        None => actions.extend(start(view)),
+        None => actions.extend(start(view, target)),
     }
     actions
 }
@@ -138,9 +137,9 @@ fn next_map(view: &PlannerInput<'_>, replicas: &BTreeMap<ShardId, BTreeSet<NodeI
 }
 
 /// Moves that may start now.
-fn start(view: &PlannerInput<'_>) -> Vec<Action> {
+fn start(view: &PlannerInput<'_>, target: &mut Target) -> Vec<Action> {
     let current = map_after_moves(view);
-    let Some(mut target) = target_map(view, &current) else { return Vec::new() };
+    let Some(mut target) = target.update(view, &current) else { return Vec::new() };
     for (shard, (desired, actual)) in (0..).map(ShardId).zip(target.shards.iter_mut().zip(&current.shards)) {
         restrict_to_feasible(view, shard, &mut desired.replicas, &actual.replicas);
     }
@@ -155,24 +154,6 @@ fn start(view: &PlannerInput<'_>) -> Vec<Action> {
         Some(Action::Propose(Command::Moving { shard, moving }))
     })
     .collect()
-}
-
-/// An overdue node that could not be replaced keeps the replicas of shards whose home is its region, and no others.
-fn target_map(view: &PlannerInput<'_>, current: &ShardMap) -> Option<ShardMap> {
-    let (layout, members) = (view.control.layout()?, view.control.members());
-    let homes = with_next_homes(current, &members, layout.replicas);
-    let mut target = assign(&layout, &members, &homes).ok()?;
-    let overdue = members.iter().filter(|member| member.eligible() && view.is_overdue(member.id));
-    let short_regions: BTreeSet<_> = overdue.map(|member| &member.region).collect();
-    if !short_regions.is_empty() {
-        let without_overdue = assign(&layout, &view.members_without_overdue(), &homes).ok()?;
-        for (placement, other) in target.shards.iter_mut().zip(without_overdue.shards) {
-            if placement.home.as_ref().is_none_or(|home| !short_regions.contains(home)) {
-                *placement = other;
-            }
-        }
-    }
-    Some(target)
 }
 
 /// The map after all current moves have finished. Planning from it avoids undoing them.

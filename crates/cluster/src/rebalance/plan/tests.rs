@@ -234,3 +234,30 @@ fn a_drained_node_keeps_its_replicas_but_is_never_a_preferred_leader() {
         assert_eq!(led, 0, "seed {}: {now:?}", world.seed);
     });
 }
+
+#[test]
+fn a_fourth_node_moves_only_its_share() {
+    for shards in [16, 64] {
+        let mut world = World::new(0, 3, shards, 1);
+        world.run_until_converged();
+        world.join(4);
+        world.run_passes(1_000);
+        assert_eq!(world.moves_started, shards * 3 / 4);
+        world.run_until_converged();
+    }
+}
+
+#[test]
+fn moves_end_after_a_join_with_five_replicas() {
+    for (nodes, zones) in [(5, 1), (5, 2), (5, 3), (6, 3), (7, 4)] {
+        let mut world = World::new(0, nodes, 64, zones);
+        world.bootstrap_record.cluster.replicas = 5;
+        world.run_passes(50);
+        world.join(nodes + 1);
+        world.run_passes(600);
+        let moved = world.moves_started;
+        assert!(world.control.moves().is_empty(), "{nodes} nodes in {zones} zones: {moved} moves");
+        let share = world.control.map().loads()[&NodeId(nodes + 1)];
+        assert!(moved as usize <= share * 3 / 2, "{nodes} nodes in {zones} zones: {moved} moves for {share}");
+    }
+}

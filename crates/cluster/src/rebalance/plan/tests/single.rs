@@ -54,7 +54,7 @@ impl Case {
     }
 
     fn decide(&self) -> Vec<Action> {
-        decide(&PlannerInput {
+        let view = PlannerInput {
             control: &self.control,
             me: ME,
             groups: &self.groups,
@@ -63,7 +63,8 @@ impl Case {
             rules: &[],
             replace_after: Duration::from_secs(15),
             leader_candidates_changed: false,
-        })
+        };
+        decide(&view, &mut target::Target::default())
     }
 
     fn group(&mut self) -> &mut GroupView {

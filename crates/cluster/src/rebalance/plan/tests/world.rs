@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord, Reply};
 use leasehold_model::{NodeId, Stamp};
-use leasehold_placement::{MoveBounds, NodeState};
+use leasehold_placement::{MoveBounds, NodeState, Phase};
 use leasehold_wire::peer::{BootstrapRecord, Change};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
@@ -37,13 +37,19 @@ pub(super) struct World {
     pub(super) control: Control,
     /// The percentage of actions that are lost, and of planners that stop after an action.
     pub(super) lost_actions_percent: u32,
+    /// How many moves have begun with a learner.
+    pub(super) moves_started: u32,
+    /// Tests may change it before the first pass.
+    pub(super) bootstrap_record: BootstrapRecord,
     groups: BTreeMap<GroupId, Group>,
     nodes: BTreeSet<NodeId>,
     up: BTreeSet<NodeId>,
     silent: BTreeMap<NodeId, u32>,
     standings: BTreeMap<NodeId, NodeState>,
+    /// The node that planned last, and the target that it keeps.
+    planner: Option<NodeId>,
+    target: target::Target,
     rng: SmallRng,
-    bootstrap_record: BootstrapRecord,
     zones: u64,
     regions: u64,
     next: u64,
@@ -87,10 +93,13 @@ impl World {
             seed,
             control: Control::new(),
             lost_actions_percent: 0,
+            moves_started: 0,
             groups: BTreeMap::from([(GroupId::CONTROL, group)]),
             up: nodes.clone(),
             silent: BTreeMap::new(),
             standings: BTreeMap::new(),
+            planner: None,
+            target: target::Target::default(),
             next: nodes.len() as u64 + 1,
             nodes,
             rng: SmallRng::seed_from_u64(seed),
@@ -155,6 +164,9 @@ impl World {
 
     fn plan(&mut self) -> Vec<Action> {
         let Some(me) = self.groups[&GroupId::CONTROL].leader else { return Vec::new() };
+        if self.planner.replace(me) != Some(me) {
+            self.target = target::Target::default();
+        }
         let groups = self.groups.iter().filter_map(|(id, group)| Some((*id, group.view()?))).collect();
         let liveness = |node: &NodeId| Liveness {
             connected: self.up.contains(node),
@@ -164,7 +176,7 @@ impl World {
         let standings = self.control.nodes().iter().map(|(id, node)| (*id, node.standing)).collect();
         let leader_candidates_changed = standings != self.standings;
         self.standings = standings;
-        decide(&PlannerInput {
+        let view = PlannerInput {
             control: &self.control,
             me,
             groups: &groups,
@@ -173,13 +185,17 @@ impl World {
             rules: &[("a".into(), "text a".into()), ("b".into(), "text b".into())],
             replace_after: REPLACE_AFTER,
             leader_candidates_changed,
-        })
+        };
+        decide(&view, &mut self.target)
     }
 
     fn execute(&mut self, action: Action) {
         let seed = self.seed;
         match action {
             Action::Propose(command) => {
+                if matches!(command, Command::Moving { moving, .. } if moving.phase == Phase::Learning) {
+                    self.moves_started += 1;
+                }
                 let reply = self.control.apply(command.clone(), Stamp(1));
                 // A rule change expects the version of the one before it, which may have been lost.
                 let refused = matches!(reply, Reply::Refused(_)) && !matches!(command, Command::Rules(_));
