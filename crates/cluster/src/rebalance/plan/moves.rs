@@ -143,7 +143,8 @@ fn start(view: &PlannerInput<'_>, target: &mut Target) -> Vec<Action> {
     for (shard, (desired, actual)) in (0..).map(ShardId).zip(target.shards.iter_mut().zip(&current.shards)) {
         restrict_to_feasible(view, shard, &mut desired.replicas, &actual.replicas);
     }
-    let under_way = view.control.moves().clone();
+    let mut under_way = view.control.moves().clone();
+    under_way.retain(|shard, moving| !is_stalled(view, *shard, moving));
     let progress = Progress { under_way, caught_up: BTreeSet::new() };
     let steps = next_steps(&current, &target, &progress, MoveBounds::default());
     let new = steps.into_iter().filter(|(shard, _)| !progress.under_way.contains_key(shard));
@@ -154,6 +155,14 @@ fn start(view: &PlannerInput<'_>, target: &mut Target) -> Vec<Action> {
         Some(Action::Propose(Command::Moving { shard, moving }))
     })
     .collect()
+}
+
+/// Whether the move waits for lost nodes to return. It can be neither finished nor cancelled and copies nothing, so it does
+/// not count towards the bounds. A move whose leader is merely being elected, or late with its status, still counts.
+fn is_stalled(view: &PlannerInput<'_>, shard: ShardId, moving: &Move) -> bool {
+    let replicas = view.control.map().shards.get(index(shard)).into_iter().flat_map(|shard| &shard.replicas);
+    view.shard(shard).is_none()
+        && replicas.chain(&moving.to).any(|node| view.unreachable_for(*node) >= TARGET_SILENT_MAX)
 }
 
 /// The map after all current moves have finished. Planning from it avoids undoing them.

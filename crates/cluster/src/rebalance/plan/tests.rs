@@ -7,7 +7,7 @@ mod world;
 
 use leasehold_consensus::types::GroupId;
 use leasehold_model::NodeId;
-use leasehold_placement::{NodeState, rehome};
+use leasehold_placement::{MoveBounds, NodeState, rehome};
 
 use world::World;
 
@@ -259,5 +259,33 @@ fn moves_end_after_a_join_with_five_replicas() {
         assert!(world.control.moves().is_empty(), "{nodes} nodes in {zones} zones: {moved} moves");
         let share = world.control.map().loads()[&NodeId(nodes + 1)];
         assert!(moved as usize <= share * 3 / 2, "{nodes} nodes in {zones} zones: {moved} moves for {share}");
+    }
+}
+
+#[test]
+fn moves_in_a_lost_region_do_not_hold_up_the_repair_of_others() {
+    for seed in 0..SEEDS {
+        let mut world = World::in_regions(seed, 3);
+        world.bootstrap_record.cluster.shards = 32;
+        world.run_passes(200);
+        let lost = (1..=9).filter(|node| node % 3 != 0).find(|&node| world.is_control_learner(node)).unwrap();
+        world.join(12);
+        world.join(15);
+        let is_full = |_: &u32| {
+            world.run_passes(1);
+            world.control.moves().len() == MoveBounds::default().cluster_max
+        };
+        (0..40).find(is_full).expect("two new nodes take two replicas each at a time");
+        for node in [3, 6, 9, 12, 15, lost] {
+            world.stop_node(node);
+        }
+        world.join(lost % 3 + 9);
+        world.run_passes(300);
+        assert!(!world.votes_anywhere(lost), "seed {seed}: {:?}", world.control.moves());
+
+        world.restart_living_nodes();
+        world.run_passes(300);
+        assert!(world.control.moves().is_empty(), "seed {seed}");
+        assert!(world.votes_anywhere(12) && world.votes_anywhere(15), "seed {seed}");
     }
 }

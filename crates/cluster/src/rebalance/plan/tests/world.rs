@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord, Reply};
-use leasehold_model::{NodeId, Stamp};
+use leasehold_model::{NodeId, ShardId, Stamp};
 use leasehold_placement::{MoveBounds, NodeState, Phase};
 use leasehold_wire::peer::{BootstrapRecord, Change};
 use rand::rngs::SmallRng;
@@ -46,6 +46,8 @@ pub(super) struct World {
     up: BTreeSet<NodeId>,
     silent: BTreeMap<NodeId, u32>,
     standings: BTreeMap<NodeId, NodeState>,
+    /// The shards that have lost their quorum during their current move.
+    stalled: BTreeSet<ShardId>,
     /// The node that planned last, and the target that it keeps.
     planner: Option<NodeId>,
     target: target::Target,
@@ -98,6 +100,7 @@ impl World {
             up: nodes.clone(),
             silent: BTreeMap::new(),
             standings: BTreeMap::new(),
+            stalled: BTreeSet::new(),
             planner: None,
             target: target::Target::default(),
             next: nodes.len() as u64 + 1,
@@ -284,8 +287,18 @@ impl World {
         self.groups.get_mut(&group).unwrap().leader = None;
     }
 
-    fn check_bounds(&self) {
-        let moves = self.control.moves();
+    fn check_bounds(&mut self) {
+        let mut moves = self.control.moves().clone();
+        let lacks_quorum = |shard: &ShardId| {
+            let voters = &self.groups[&GroupId::of_shard(*shard)].voters;
+            !voters.iter().all(|set| majority(set, |node| self.up.contains(node)))
+        };
+        self.stalled = moves
+            .keys()
+            .copied()
+            .filter(|shard| self.stalled.contains(shard) || lacks_quorum(shard))
+            .collect();
+        moves.retain(|shard, _| !self.stalled.contains(shard));
         let bounds = MoveBounds::default();
         assert!(moves.len() <= bounds.cluster_max, "seed {}: {moves:?}", self.seed);
         for node in &self.nodes {
@@ -407,6 +420,10 @@ impl World {
     pub(super) fn restart_living_nodes(&mut self) {
         let living = self.control.nodes().values().filter(|node| node.standing != NodeState::Dead);
         self.up = living.map(|node| node.id).collect();
+        // If all voters of a group had stopped, none has missed an entry.
+        for group in self.groups.values_mut().filter(|group| group.caught_up.is_empty()) {
+            group.caught_up.extend(group.voters.iter().flatten());
+        }
     }
 
     fn active(&self) -> usize {
