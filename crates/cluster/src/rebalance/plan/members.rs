@@ -3,6 +3,7 @@
 //! Invariant: every node that isn't dead has a replica of the control group; as many of them vote as a shard has replicas,
 //! and they change one at a time. A node is declared dead only when others can take its place.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use leasehold_consensus::types::GroupId;
@@ -54,10 +55,14 @@ fn voters(view: &PlannerInput<'_>, group: &GroupView) -> Option<Change> {
             && view.connected(**node)
             && group.is_caught_up(**node)
     };
-    let to = wanted.iter().find(ready).copied();
-    // The planner's own node is removed last, because each leadership transfer pauses the group.
+    let to =
+        wanted.iter().filter(ready).copied().min_by_key(|node| view.crowding(*node, voters.iter().copied()));
+    // The planner's own node is removed as late as zones allow, because each leadership transfer pauses the group.
     let leaving = voters.iter().copied().filter(|node| !wanted.contains(node));
-    let from = leaving.min_by_key(|node| (view.is_alive(*node), view.connected(*node), *node == view.me));
+    let from = leaving.min_by_key(|&node| {
+        let crowding = view.crowding(node, voters.iter().copied().chain(to));
+        (view.is_alive(node), view.connected(node), Reverse(crowding), node == view.me)
+    });
     let replicas = voter_count(view);
     match to {
         Some(_) if voters.len() < replicas => view.swap_voter(group, to, None),

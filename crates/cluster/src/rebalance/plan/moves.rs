@@ -4,6 +4,7 @@
 //! any point. The map or a move names a node for as long as it may be a voter. A move ends only after the map has the
 //! voters that the leader confirmed, and a cancelled move ends only after its learner is removed.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -142,6 +143,7 @@ fn start(view: &PlannerInput<'_>, target: &mut Target) -> Vec<Action> {
     let Some(mut target) = target.update(view, &current) else { return Vec::new() };
     for (shard, (desired, actual)) in (0..).map(ShardId).zip(target.shards.iter_mut().zip(&current.shards)) {
         restrict_to_feasible(view, shard, &mut desired.replicas, &actual.replicas);
+        restrict_to_one_move(view, &mut desired.replicas, &actual.replicas);
     }
     let mut under_way = view.control.moves().clone();
     under_way.retain(|shard, moving| !is_stalled(view, *shard, moving));
@@ -151,7 +153,7 @@ fn start(view: &PlannerInput<'_>, target: &mut Target) -> Vec<Action> {
     new.filter_map(|(shard, step)| {
         let actual = &current.shards.get(index(shard))?.replicas;
         let desired = &target.shards.get(index(shard))?.replicas;
-        let moving = new_move(view, step, actual, desired)?;
+        let moving = new_move(step, actual, desired)?;
         Some(Action::Propose(Command::Moving { shard, moving }))
     })
     .collect()
@@ -198,12 +200,25 @@ fn restrict_to_feasible(
     desired.sort_unstable();
 }
 
-fn new_move(view: &PlannerInput<'_>, step: Step, actual: &[NodeId], desired: &[NodeId]) -> Option<Move> {
+/// Reduces a shard's target to the replicas after its next move, which is chosen to keep them spread over zones.
+fn restrict_to_one_move(view: &PlannerInput<'_>, desired: &mut Vec<NodeId>, actual: &[NodeId]) {
+    let coming = desired.iter().copied().filter(|node| !actual.contains(node));
+    let to = coming.min_by_key(|node| view.crowding(*node, actual.iter().copied()));
+    let with_new = || actual.iter().copied().chain(to);
+    let leaving = actual.iter().copied().filter(|node| !desired.contains(node));
+    let worst = leaving.min_by_key(|&node| {
+        (view.is_alive(node), view.connected(node), Reverse(view.crowding(node, with_new())))
+    });
+    // A shard that lacks a replica gets one before it loses another.
+    let from = worst.filter(|_| actual.len() >= desired.len());
+    *desired = with_new().filter(|node| Some(*node) != from).collect();
+    desired.sort_unstable();
+}
+
+fn new_move(step: Step, actual: &[NodeId], desired: &[NodeId]) -> Option<Move> {
     match step {
         Step::AddLearner { to } => {
-            let leaving = actual.iter().copied().filter(|node| !desired.contains(node));
-            let worst = leaving.min_by_key(|node| (view.is_alive(*node), view.connected(*node)));
-            let from = worst.filter(|_| actual.len() >= desired.len());
+            let from = actual.iter().copied().find(|node| !desired.contains(node));
             Some(Move { to: Some(to), from, phase: Phase::Learning })
         }
         Step::ChangeVoters { to: None, from } => Some(Move { to: None, from, phase: Phase::Changing }),

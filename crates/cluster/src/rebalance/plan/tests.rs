@@ -289,3 +289,32 @@ fn moves_in_a_lost_region_do_not_hold_up_the_repair_of_others() {
         assert!(world.votes_anywhere(12) && world.votes_anywhere(15), "seed {seed}");
     }
 }
+
+/// Three nodes join, and `leaving` are decommissioned meanwhile.
+fn check_zone_spread_during_moves(zones: usize, joining: [u64; 3], leaving: &[u64]) {
+    for seed in 0..SEEDS {
+        let mut world = World::new(seed, 3, 16, zones as u64);
+        world.run_until_converged();
+        joining.into_iter().for_each(|node| world.join(node));
+        leaving.iter().for_each(|&node| world.decommission(node));
+        for _ in 0..300 {
+            world.run_passes(1);
+            for group in (0..=16).map(GroupId) {
+                assert_eq!(world.zones_of(group), zones, "seed {seed}: group {group}");
+            }
+        }
+        world.run_until_converged();
+    }
+}
+
+#[test]
+fn shards_stay_spread_over_zones_while_nodes_join() {
+    check_zone_spread_during_moves(3, [6, 8, 10], &[]);
+    check_zone_spread_during_moves(2, [4, 5, 6], &[]);
+}
+
+#[test]
+fn all_groups_stay_spread_over_zones_while_every_node_is_replaced() {
+    check_zone_spread_during_moves(3, [6, 8, 10], &[1, 2, 3]);
+    check_zone_spread_during_moves(2, [4, 5, 6], &[1, 2, 3]);
+}

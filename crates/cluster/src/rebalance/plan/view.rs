@@ -108,6 +108,19 @@ impl PlannerInput<'_> {
         shards.all(|(shard, placement)| !placement.replicas.contains(&node) || self.shard(shard).is_some())
     }
 
+    /// How many connected nodes among `others` are in the zone of `node`, and how many in its region. A group stays spread
+    /// if each change adds the least crowded node and removes the most crowded one.
+    pub(crate) fn crowding(&self, node: NodeId, others: impl IntoIterator<Item = NodeId>) -> (usize, usize) {
+        let nodes = self.control.nodes();
+        let Some(record) = nodes.get(&node) else { return (0, 0) };
+        let others = others.into_iter().filter(|other| self.is_alive(*other) && self.connected(*other));
+        let in_region: Vec<_> = others
+            .filter_map(|other| nodes.get(&other))
+            .filter(|other| other.region == record.region)
+            .collect();
+        (in_region.iter().filter(|other| other.zone == record.zone).count(), in_region.len())
+    }
+
     /// Whether a majority of `voters` is connected and caught up.
     pub(crate) fn has_quorum(&self, group: &GroupView, voters: &BTreeSet<NodeId>) -> bool {
         let ready = |node: &&NodeId| self.connected(**node) && group.is_caught_up(**node);

@@ -442,6 +442,13 @@ impl World {
         self.groups.values().any(|group| group.voters.iter().any(|set| set.contains(&NodeId(id))))
     }
 
+    /// How many zones each set of the group's voters spans, at least.
+    pub(super) fn zones_of(&self, group: GroupId) -> usize {
+        let zone = |node| self.control.nodes().get(node).map(|record| (&record.region, &record.zone));
+        let sets = self.groups[&group].voters.iter();
+        sets.map(|voters| voters.iter().map(zone).collect::<BTreeSet<_>>().len()).min().unwrap()
+    }
+
     pub(super) fn is_control_learner(&self, id: u64) -> bool {
         self.groups[&GroupId::CONTROL].learners.contains(&NodeId(id))
     }
