@@ -85,7 +85,7 @@ pub fn assign(layout: &Layout, members: &[Member], before: &ShardMap) -> Result<
     Ok(after)
 }
 
-fn shards_by_home(map: &ShardMap) -> BTreeMap<Option<Arc<str>>, Vec<ShardId>> {
+pub(crate) fn shards_by_home(map: &ShardMap) -> BTreeMap<Option<Arc<str>>, Vec<ShardId>> {
     let mut pools: BTreeMap<_, Vec<ShardId>> = BTreeMap::new();
     for (shard, placement) in (0..).map(ShardId).zip(&map.shards) {
         pools.entry(placement.home.clone()).or_default().push(shard);
@@ -101,7 +101,7 @@ fn only_region(map: &ShardMap, shards: &[ShardId], members: &[Member]) -> Option
     regions.next().filter(|first| !first.is_empty() && regions.all(|region| region == *first)).cloned()
 }
 
-fn index(shard: ShardId) -> usize {
+pub(crate) fn index(shard: ShardId) -> usize {
     usize::try_from(shard.0).expect("at most 1,024 shards")
 }
 

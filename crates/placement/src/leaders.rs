@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use leasehold_model::{NodeId, ShardId};
 
+use crate::assign::{index, shards_by_home};
 use crate::flow::Matching;
 use crate::quota::{Recipient, apportion};
 use crate::score::rendezvous_score;
@@ -29,7 +30,7 @@ pub fn prefer_leader(map: &mut ShardMap, members: &[Member], shard: ShardId, to:
         return false;
     }
     placement.leader = Some(to);
-    balance_preferred_leaders(map, &candidates, Some(index));
+    balance_preferred_leaders(map, &candidates, Some(shard));
     true
 }
 
@@ -41,23 +42,31 @@ fn possible_leaders(placement: &Placement, eligible: &[&Member]) -> Vec<usize> {
     if at_home.is_empty() { elsewhere } else { at_home }
 }
 
-/// The leader of shard `pinned` is not changed.
-pub(crate) fn balance_preferred_leaders(map: &mut ShardMap, eligible: &[&Member], pinned: Option<usize>) {
-    let order: Vec<Vec<usize>> = (0..)
-        .map(ShardId)
-        .zip(&map.shards)
-        .map(|(shard, placement)| {
-            let mut order = possible_leaders(placement, eligible);
+/// Balances each home region separately, because its nodes can lead only its own shards. The leader of shard `pinned` is
+/// not changed.
+pub(crate) fn balance_preferred_leaders(map: &mut ShardMap, eligible: &[&Member], pinned: Option<ShardId>) {
+    for shards in shards_by_home(map).into_values() {
+        let pinned = shards.iter().position(|shard| Some(*shard) == pinned);
+        balance_shards(map, &shards, eligible, pinned);
+    }
+}
+
+/// `pinned` is an index into `shards`.
+fn balance_shards(map: &mut ShardMap, shards: &[ShardId], eligible: &[&Member], pinned: Option<usize>) {
+    let order: Vec<Vec<usize>> = shards
+        .iter()
+        .map(|&shard| {
+            let mut order = possible_leaders(&map.shards[index(shard)], eligible);
             order.sort_by_key(|&node| std::cmp::Reverse(rendezvous_score(shard, eligible[node].id)));
             order
         })
         .collect();
-    let current_leaders: Vec<BTreeSet<usize>> = map
-        .shards
+    let current_leaders: Vec<BTreeSet<usize>> = shards
         .iter()
         .zip(&order)
-        .map(|(placement, order)| {
-            order.iter().copied().filter(|&node| Some(eligible[node].id) == placement.leader).collect()
+        .map(|(&shard, order)| {
+            let leader = map.shards[index(shard)].leader;
+            order.iter().copied().filter(|&node| Some(eligible[node].id) == leader).collect()
         })
         .collect();
     let replica_count = |node: usize| order.iter().filter(|order| order.contains(&node)).count();
@@ -88,8 +97,8 @@ pub(crate) fn balance_preferred_leaders(map: &mut ShardMap, eligible: &[&Member]
     while !assign_leaders(&mut matching, &order) {
         matching.cap.iter_mut().for_each(|cap| *cap += 1);
     }
-    for (placement, assigned) in map.shards.iter_mut().zip(&matching.assigned) {
-        placement.leader = assigned.first().map(|&node| eligible[node].id);
+    for (&shard, assigned) in shards.iter().zip(&matching.assigned) {
+        map.shards[index(shard)].leader = assigned.first().map(|&node| eligible[node].id);
     }
 }
 

@@ -79,3 +79,34 @@ fn a_node_that_may_not_lead_or_has_no_replica_is_refused_and_nothing_changes() {
     assert!(!prefer_leader(&mut map, &members, ShardId(8), members[0].id));
     assert_eq!(map, before);
 }
+
+/// Nodes 1 to 3 are in one region, and 4 to 9 in another.
+fn unequal_regions() -> (Vec<Member>, ShardMap) {
+    let mut members = cluster(9);
+    members[3..].iter_mut().for_each(|member| member.region = "far".into());
+    let layout = Layout { shards: Shards::new(64).expect("a power of two"), replicas: 3 };
+    let map = crate::first_map(&layout, &members).expect("members");
+    (members, map)
+}
+
+#[test]
+fn a_node_of_the_larger_region_leads_its_share_again_after_a_drain() {
+    let (mut members, mut map) = unequal_regions();
+    for node in 3..9 {
+        for standing in [NodeState::Draining, NodeState::Active] {
+            members[node].standing = standing;
+            prefer_leaders(&mut map, &members);
+        }
+        assert_eq!(fewest_and_most_led(&map, &members[3..]), (5, 6));
+    }
+}
+
+#[test]
+fn a_drain_changes_no_leader_in_another_region() {
+    let (mut members, before) = unequal_regions();
+    let mut map = before.clone();
+    members[3].standing = NodeState::Draining;
+    prefer_leaders(&mut map, &members);
+    let changed = map.shards.iter().zip(&before.shards).filter(|(is, was)| is.leader != was.leader);
+    assert_eq!(changed.filter(|(is, _)| is.home.as_deref() == Some("here")).count(), 0);
+}
