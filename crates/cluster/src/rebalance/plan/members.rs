@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, NodeRecord};
 use leasehold_model::NodeId;
-use leasehold_placement::{Layout, NodeState, Placement, ShardMap, Shards, assign};
+use leasehold_placement::{Layout, Member, NodeState, Placement, ShardMap, Shards, assign};
 use leasehold_wire::peer::Change;
 
 use super::decide::{PLANNER_AUTHOR, request_to_leader};
@@ -86,19 +86,38 @@ fn voter_count(view: &PlannerInput<'_>) -> usize {
     )
 }
 
-/// Places the control group like a single shard without a home region. With several regions, they take the place of zones,
-/// so that the voters are spread over them. A node that cannot be replaced, as in a lost region, still gives up its vote.
+/// Spreads the voters over regions first, and over each region's zones second. A node that cannot be replaced, as in a lost
+/// region, still gives up its vote.
 fn wanted_voters(view: &PlannerInput<'_>, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-    let layout = Layout { shards: Shards::new(1).ok()?, replicas: voter_count(view) };
+    let mut members = view.members_without_overdue();
+    members.retain(Member::eligible);
+    let regions: BTreeSet<_> = members.iter().map(|member| &member.region).collect();
+    if regions.len() <= 1 {
+        return place_voters(&members, voters, voter_count(view));
+    }
+    let region_as_zone =
+        |member: &Member| Member { zone: member.region.clone(), region: "".into(), ..member.clone() };
+    let by_region: Vec<Member> = members.iter().map(region_as_zone).collect();
+    let mut wanted = place_voters(&by_region, voters, voter_count(view))?;
+    for region in regions {
+        let local: Vec<Member> = members.iter().filter(|member| member.region == *region).cloned().collect();
+        let chosen: Vec<&Member> = local.iter().filter(|member| wanted.contains(&member.id)).collect();
+        let zones: BTreeSet<_> = local.iter().map(|member| &member.zone).collect();
+        let used: BTreeSet<_> = chosen.iter().map(|member| &member.zone).collect();
+        if used.len() < zones.len().min(chosen.len()) {
+            wanted.retain(|node| chosen.iter().all(|member| member.id != *node));
+            wanted.extend(place_voters(&local, voters, chosen.len())?);
+        }
+    }
+    Some(wanted)
+}
+
+/// Places `count` voters like the replicas of a single shard without a home region, which is on `voters` now.
+fn place_voters(members: &[Member], voters: &BTreeSet<NodeId>, count: usize) -> Option<BTreeSet<NodeId>> {
+    let layout = Layout { shards: Shards::new(1).ok()?, replicas: count };
     let now = Placement { home: None, replicas: voters.iter().copied().collect(), leader: None };
     let before = ShardMap { shards: vec![now], ..ShardMap::default() };
-    let mut members = view.members_without_overdue();
-    let regions: BTreeSet<_> =
-        members.iter().filter(|member| member.eligible()).map(|member| &member.region).collect();
-    if regions.len() > 1 {
-        members.iter_mut().for_each(|member| member.zone = std::mem::take(&mut member.region));
-    }
-    let map = assign(&layout, &members, &before).ok()?;
+    let map = assign(&layout, members, &before).ok()?;
     map.shards.first().map(|placement| placement.replicas.iter().copied().collect())
 }
 

@@ -318,3 +318,19 @@ fn all_groups_stay_spread_over_zones_while_every_node_is_replaced() {
     check_zone_spread_during_moves(3, [6, 8, 10], &[1, 2, 3]);
     check_zone_spread_during_moves(2, [4, 5, 6], &[1, 2, 3]);
 }
+
+#[test]
+fn the_control_voters_of_one_region_are_spread_over_its_zones() {
+    // Each region has two nodes in one zone, and a third in another.
+    for third in 0..3 {
+        let mut world = World::in_regions(0, 2);
+        for node in &mut world.bootstrap_record.founders {
+            node.zone = if node.id.0 % 3 == third { "b" } else { "a" }.into();
+        }
+        world.run_passes(200);
+        for _ in 0..50 {
+            world.run_passes(1);
+            assert_eq!(world.zones_of(GroupId::CONTROL), 3, "nodes {third} modulo 3 in their own zone");
+        }
+    }
+}
