@@ -12,7 +12,7 @@ use leasehold_model::{Epoch, NodeId, ShardId};
 use crate::flow::Matching;
 use crate::quota::{Recipient, apportion};
 use crate::score::rendezvous_score;
-use crate::{Member, Placement, ShardMap, Shards, leaders};
+use crate::{Member, Placement, ShardMap, Shards, implicit_home, leaders};
 
 /// The shape of a cluster's map.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,8 +40,7 @@ pub enum LayoutError {
 /// The target map. If nothing needs to move it equals `before`, including the epoch.
 ///
 /// A shard's home region is kept from `before`, and holds its replicas. Only those for which it has no eligible node are
-/// placed elsewhere. Shards without a home that are all in one region stay there in the same
-/// way, so that it does not come to depend on nodes that join elsewhere.
+/// placed elsewhere. Shards without a home stay in their [`implicit_home`] in the same way.
 ///
 /// # Errors
 /// [`LayoutError`].
@@ -62,7 +61,7 @@ pub fn assign(layout: &Layout, members: &[Member], before: &ShardMap) -> Result<
     let count = usize::try_from(layout.shards.count()).expect("at most 1,024 shards");
     after.shards.resize(count, Placement::default());
     for (home, shards) in shards_by_home(&after) {
-        let home = home.or_else(|| only_region(&after, &shards, members));
+        let home = home.or_else(|| implicit_home(&after, members));
         let (at_home, elsewhere): (Vec<&Member>, Vec<_>) =
             eligible.iter().partition(|member| home.as_ref().is_none_or(|home| *home == member.region));
         let missing = layout.replicas.saturating_sub(at_home.len());
@@ -91,14 +90,6 @@ pub(crate) fn shards_by_home(map: &ShardMap) -> BTreeMap<Option<Arc<str>>, Vec<S
         pools.entry(placement.home.clone()).or_default().push(shard);
     }
     pools
-}
-
-/// The named region that holds all replicas of `shards`.
-fn only_region(map: &ShardMap, shards: &[ShardId], members: &[Member]) -> Option<Arc<str>> {
-    let holds =
-        |member: &&Member| shards.iter().any(|&shard| map.shards[index(shard)].replicas.contains(&member.id));
-    let mut regions = members.iter().filter(holds).map(|member| &member.region);
-    regions.next().filter(|first| !first.is_empty() && regions.all(|region| region == *first)).cloned()
 }
 
 pub(crate) fn index(shard: ShardId) -> usize {

@@ -69,6 +69,17 @@ pub fn with_next_homes(map: &ShardMap, members: &[Member], replicas: usize) -> S
     moved
 }
 
+/// The named region that holds all replicas of the shards without a home. They stay in it, so that they do not come to
+/// depend on nodes that join elsewhere.
+#[must_use]
+pub fn implicit_home(map: &ShardMap, members: &[Member]) -> Option<Arc<str>> {
+    let holds = |member: &&Member| {
+        map.shards.iter().any(|shard| shard.home.is_none() && shard.replicas.contains(&member.id))
+    };
+    let mut regions = members.iter().filter(holds).map(|member| &member.region);
+    regions.next().filter(|first| !first.is_empty() && regions.all(|region| region == *first)).cloned()
+}
+
 fn has_eligible_member(members: &[Member], region: &str) -> bool {
     members.iter().any(|member| member.eligible() && *member.region == *region)
 }

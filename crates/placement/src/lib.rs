@@ -22,7 +22,7 @@ mod share_map;
 // A `Layout` is the number of shards, and of replicas for each.
 pub use assign::{Layout, LayoutError, assign};
 // `rehome` reassigns shards' home regions when a region comes or goes.
-pub use homes::{first_map, rehome, with_next_homes};
+pub use homes::{first_map, implicit_home, rehome, with_next_homes};
 pub use leaders::{prefer_leader, prefer_leaders};
 pub use map::{Placement, ShardMap, Shards, ShardsError};
 pub use member::{Member, NodeState};

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, NodeRecord};
 use leasehold_model::NodeId;
-use leasehold_placement::{Layout, Member, NodeState, Placement, ShardMap, Shards, assign};
+use leasehold_placement::{Layout, Member, NodeState, Placement, ShardMap, Shards, assign, implicit_home};
 use leasehold_wire::peer::Change;
 
 use super::decide::{PLANNER_AUTHOR, request_to_leader};
@@ -160,7 +160,10 @@ fn has_replicas(view: &PlannerInput<'_>, node: NodeId) -> bool {
 /// In a region that holds all replicas of its shards, they must be of that region. Otherwise it could not be retired later.
 fn replaceable(view: &PlannerInput<'_>, node: NodeId) -> bool {
     let region = |node: &NodeId| view.control.nodes().get(node).map(|record| &record.region);
-    let shards = || view.control.map().shards.iter().filter(|shard| shard.home.as_ref() == region(&node));
+    let map = view.control.map();
+    let implicit = implicit_home(map, &view.control.members());
+    let shards =
+        || map.shards.iter().filter(|shard| shard.home.as_ref().or(implicit.as_ref()) == region(&node));
     let is_at_home = |shard: &Placement| shard.replicas.iter().all(|other| region(other) == region(&node));
     let stays_in_region = shards().next().is_some() && shards().all(is_at_home);
     let others = view

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leasehold_model::NodeId;
-use leasehold_placement::{Member, NodeState, ShardMap, assign, with_next_homes};
+use leasehold_placement::{Member, NodeState, ShardMap, assign, implicit_home, with_next_homes};
 
 use super::view::PlannerInput;
 
@@ -22,6 +22,7 @@ struct Inputs {
     eligible: Vec<Member>,
     overdue: BTreeSet<NodeId>,
     homes: Vec<Option<Arc<str>>>,
+    implicit_home: Option<Arc<str>>,
 }
 
 impl Target {
@@ -48,11 +49,13 @@ impl Inputs {
                 .collect(),
             overdue: eligible().map(|member| member.id).filter(|node| view.is_overdue(*node)).collect(),
             homes: current.shards.iter().map(|placement| placement.home.clone()).collect(),
+            implicit_home: implicit_home(current, &members),
         }
     }
 }
 
 /// An overdue node that could not be replaced keeps the replicas of shards whose home is its region, and no others.
+/// In an implicit home, it gives them up only to other nodes of that region.
 fn target_map(view: &PlannerInput<'_>, current: &ShardMap) -> Option<ShardMap> {
     let (layout, members) = (view.control.layout()?, view.control.members());
     let homes = with_next_homes(current, &members, layout.replicas);
@@ -60,7 +63,11 @@ fn target_map(view: &PlannerInput<'_>, current: &ShardMap) -> Option<ShardMap> {
     let overdue = members.iter().filter(|member| member.eligible() && view.is_overdue(member.id));
     let short_regions: BTreeSet<_> = overdue.map(|member| &member.region).collect();
     if !short_regions.is_empty() {
-        let without_overdue = assign(&layout, &view.members_without_overdue(), &homes).ok()?;
+        let mut substitutes = view.members_without_overdue();
+        if let Some(home) = implicit_home(current, &members).filter(|home| short_regions.contains(home)) {
+            substitutes.retain(|member| member.region == home);
+        }
+        let without_overdue = assign(&layout, &substitutes, &homes).ok()?;
         for (placement, other) in target.shards.iter_mut().zip(without_overdue.shards) {
             if placement.home.as_ref().is_none_or(|home| !short_regions.contains(home)) {
                 *placement = other;

@@ -334,3 +334,21 @@ fn the_control_voters_of_one_region_are_spread_over_its_zones() {
         }
     }
 }
+
+#[test]
+fn a_partly_added_region_does_not_replace_a_node_of_the_first() {
+    for_each_seed(|world| {
+        world.run_until_converged();
+        // Too few for a home.
+        world.join_region(4, 1);
+        world.join_region(5, 1);
+        world.run_passes(50);
+        world.stop_node(1);
+        world.run_passes(200);
+        assert_eq!((world.standing(1), world.moves_started), (NodeState::Active, 0), "seed {}", world.seed);
+
+        world.join(6);
+        world.run_passes(300);
+        assert!(world.control.map().loads().into_keys().eq([2, 3, 6].map(NodeId)), "seed {}", world.seed);
+    });
+}

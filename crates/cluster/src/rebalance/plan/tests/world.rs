@@ -353,9 +353,14 @@ impl World {
     }
 
     pub(super) fn join(&mut self, id: u64) {
+        self.join_region(id, id % self.regions);
+    }
+
+    pub(super) fn join_region(&mut self, id: u64, region: u64) {
         let node = NodeId(id);
         self.run_passes(1);
-        self.control.apply(Command::Register(record(node, self.zones, self.regions)), Stamp(1));
+        let record = NodeRecord { region: format!("r{region}").into(), ..record(node, self.zones, 1) };
+        self.control.apply(Command::Register(record), Stamp(1));
         self.nodes.insert(node);
         self.up.insert(node);
         self.next = self.next.max(id + 1);
