@@ -391,9 +391,17 @@ impl RaftNetwork<RaftTypes> for Replica {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<RaftTypes, Fatal<u64>>> {
         self.append_task = None;
+        let send = async {
+            let sent = self.peer.send_snapshot(vote, snapshot).await;
+            if sent.is_err() {
+                // openraft starts its backoff again with every attempt, and each reads a chunk.
+                tokio::time::sleep(RETRY_DELAY_MAX).await;
+            }
+            sent
+        };
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            sent = self.peer.send_snapshot(vote, snapshot) => match sent {
+            sent = send => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 // A file that is gone was replaced by a newer snapshot, which the next attempt sends.
                 Err(SendError::Disk(error)) if error.kind() != io::ErrorKind::NotFound => {

@@ -7,6 +7,7 @@ use openraft::{CommittedLeaderId, Entry, EntryPayload};
 use super::*;
 use crate::disk::sim::SimDisk;
 use crate::log::{Log, LogConfig};
+use crate::runner::snapshots::snapshot_from_path;
 use crate::transport::Access;
 use crate::transport::tests::{connect, start};
 
@@ -104,4 +105,16 @@ async fn an_early_append_that_found_no_connection_is_sent_again_at_once() {
     let mut replica = replica_of(peer);
     replica.progress.lock().early = Some(early);
     assert_eq!(replica.replicate(request, Duration::from_secs(10)).await, Ok(AppendEntriesResponse::Success));
+}
+
+/// openraft starts its backoff again with every attempt to send a snapshot.
+#[tokio::test]
+async fn a_snapshot_that_cannot_be_sent_is_not_retried_at_once() {
+    let (mut replica, dir) = (replica_of(peer_of(start(1).await)), tempfile::tempdir().unwrap());
+    let snapshot = snapshot_from_path(openraft::SnapshotMeta::default(), dir.path().join("replaced"));
+    let (began, option) = (std::time::Instant::now(), RPCOption::new(Duration::from_secs(10)));
+    let sent =
+        replica.full_snapshot(Vote::new_committed(3, 1), snapshot, std::future::pending(), option).await;
+    assert!(matches!(sent, Err(StreamingError::Unreachable(_))), "{sent:?}");
+    assert!(began.elapsed() >= RETRY_DELAY_MAX);
 }
