@@ -161,10 +161,15 @@ fn start(view: &PlannerInput<'_>, target: &mut Target) -> Vec<Action> {
 
 /// Whether the move waits for lost nodes to return. It can be neither finished nor cancelled and copies nothing, so it does
 /// not count towards the bounds. A move whose leader is merely being elected, or late with its status, still counts.
-fn is_stalled(view: &PlannerInput<'_>, shard: ShardId, moving: &Move) -> bool {
-    let replicas = view.control.map().shards.get(index(shard)).into_iter().flat_map(|shard| &shard.replicas);
+pub(super) fn is_stalled(view: &PlannerInput<'_>, shard: ShardId, moving: &Move) -> bool {
+    let Some(placement) = view.control.map().shards.get(index(shard)) else { return false };
+    let lacks_quorum = |voters: &[NodeId]| {
+        let lost = voters.iter().filter(|node| view.unreachable_for(**node) >= TARGET_SILENT_MAX);
+        2 * lost.count() >= voters.len()
+    };
+    let staying = placement.replicas.iter().copied().filter(|node| Some(*node) != moving.from);
     view.shard(shard).is_none()
-        && replicas.chain(&moving.to).any(|node| view.unreachable_for(*node) >= TARGET_SILENT_MAX)
+        && (lacks_quorum(&placement.replicas) || lacks_quorum(&Vec::from_iter(staying.chain(moving.to))))
 }
 
 /// The map after all current moves have finished. Planning from it avoids undoing them.

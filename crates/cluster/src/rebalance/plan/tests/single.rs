@@ -54,7 +54,11 @@ impl Case {
     }
 
     fn decide(&self) -> Vec<Action> {
-        let view = PlannerInput {
+        self.with_view(|view| decide(view, &mut target::Target::default()))
+    }
+
+    fn with_view<T>(&self, read: impl FnOnce(&PlannerInput<'_>) -> T) -> T {
+        read(&PlannerInput {
             control: &self.control,
             me: ME,
             groups: &self.groups,
@@ -63,8 +67,7 @@ impl Case {
             rules: &[],
             replace_after: Duration::from_secs(15),
             leader_candidates_changed: false,
-        };
-        decide(&view, &mut target::Target::default())
+        })
     }
 
     fn group(&mut self) -> &mut GroupView {
@@ -270,4 +273,19 @@ fn a_planner_in_the_minority_does_nothing() {
         case.disconnect(NodeId(node), Duration::ZERO);
     }
     case.check(&[]);
+}
+
+#[test]
+fn a_repair_whose_leader_is_late_still_counts_towards_the_bounds() {
+    let mut case = Case::new();
+    let (spare, replicas) = (case.spare(), case.replicas());
+    case.moving(spare, replicas[2], Phase::Learning);
+    case.groups.remove(&GroupId::of_shard(SHARD));
+    for (lost, is_stalled) in [(replicas[2], false), (replicas[1], true)] {
+        case.disconnect(lost, Duration::from_secs(60));
+        assert_eq!(
+            case.with_view(|view| moves::is_stalled(view, SHARD, &view.control.moves()[&SHARD])),
+            is_stalled
+        );
+    }
 }
