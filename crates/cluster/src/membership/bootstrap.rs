@@ -321,8 +321,10 @@ pub(crate) async fn run(
                 }
             }
             (Step::Join { seeds, cluster }, _) => {
+                // The first seed gives a stable reason. Asking all would repeat the leader's work for each.
+                let other = seeds.get(rand::random_range(1..seeds.len().max(2)));
                 let mut first_reason = None;
-                for seed in &seeds {
+                for seed in seeds.first().into_iter().chain(other) {
                     match join(local, transport, seed, Some(cluster)).await {
                         Ok(joined) => return Ok(joined),
                         Err(text) => first_reason = first_reason.or(Some(text)),
