@@ -49,6 +49,7 @@ use crate::error::StartError;
 use crate::inspect::queries::{self, MemberQuery};
 use crate::machine::ShardMachine;
 use crate::membership::bootstrap::BootstrapState;
+use crate::membership::reconcile::is_leaving_and_empty;
 use crate::peers::gossip::GossipService;
 use crate::warnings::alarms::{Alarm, Alarms};
 use crate::warnings::{Warning, Warnings};
@@ -402,6 +403,10 @@ impl Inner {
         }
         if let Phase::Waiting(why) = &*self.phase.borrow() {
             return Err(why.clone());
+        }
+        // Its peers are about to drop it, after which its sidecars would get no recalls.
+        if *self.decommissioned.borrow() || is_leaving_and_empty(&self.control.borrow(), self.data.node()) {
+            return Err("the node was decommissioned".to_owned());
         }
         if self.drained.load(Ordering::SeqCst) {
             return Err(

@@ -20,7 +20,7 @@ use leasehold_service::{EventLog, NewEvent, ReadinessGate, Security};
 use leasehold_task::spawn_tracked;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
@@ -412,7 +412,12 @@ impl Node {
         }
         self.readiness_gate.set(Readiness::NotReady("the node was decommissioned".to_owned()));
         tracing::info!("this node was decommissioned and holds nothing any more: it stops");
-        sleep(DECOMMISSION_DELAY).await;
+        let delay_end = tokio::time::Instant::now() + DECOMMISSION_DELAY;
+        // No recall reaches this node any more.
+        if let Some(leases) = &self.leases {
+            leases.return_leases(delay_end).await;
+        }
+        sleep_until(delay_end).await;
     }
 
     /// Shuts down gracefully. The node reports not ready, returns its leases, transfers leadership, stops accepting

@@ -7,6 +7,7 @@ mod gauges;
 // One DNS name for all seeds, as with a headless Kubernetes Service.
 mod headless;
 mod joining;
+mod leaving;
 mod regions;
 // Nodes that come back after being declared dead, or without their disk.
 mod returning;

@@ -135,6 +135,12 @@ pub(crate) fn is_leaving_with_shards_moved(control: &Control, node: NodeId) -> b
         && !(0..).map(ShardId).zip(&control.map().shards).any(stays)
 }
 
+/// Whether the node is being decommissioned, and the map gives it no replica any more.
+pub(crate) fn is_leaving_and_empty(control: &Control, node: NodeId) -> bool {
+    control.nodes().get(&node).is_some_and(|record| record.standing == NodeState::Leaving)
+        && !holds_shards(control, node)
+}
+
 fn holds_shards(control: &Control, node: NodeId) -> bool {
     control.map().shards.iter().any(|shard| shard.replicas.contains(&node))
 }

@@ -152,8 +152,9 @@ pub(crate) async fn hand_over(context: &Arc<Context>, within: Duration) {
     }
 }
 
-async fn hand_over_one(context: &Context, group: GroupId) {
-    let Some(status) = context.runner.status(group).await else { return };
+/// Returns whether another voter has taken over.
+pub(super) async fn hand_over_one(context: &Context, group: GroupId) -> bool {
+    let Some(status) = context.runner.status(group).await else { return false };
     let control = context.control();
     let placement = group.shard().and_then(|shard| control.map().shards.get(usize::try_from(shard.0).ok()?));
     let stays =
@@ -172,10 +173,11 @@ async fn hand_over_one(context: &Context, group: GroupId) {
             continue;
         }
         match context.leaders.transfer_leadership(group, to, TRANSFER_TIMEOUT).await {
-            Ok(()) => return,
+            Ok(()) => return true,
             Err(error) => tracing::debug!(group = group.0, %to, %error, "a group wasn't handed over"),
         }
     }
+    false
 }
 
 /// Transfers a shard's leadership to `to`, and makes that its preferred leader.

@@ -4,6 +4,7 @@
 //! Invariant: a change runs only within its caller's deadline, because a late one could undo a newer decision. If its
 //! outcome is unknown, the group's status shows it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +14,9 @@ use leasehold_consensus::transport::{CallError, Incoming, Refusal};
 use leasehold_consensus::types::GroupId;
 use leasehold_model::NodeId;
 use leasehold_wire::peer::{Change, ChangeReply, ChangeRequest};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::balance;
 use crate::context::Context;
 use crate::peers::calls;
 
@@ -81,10 +83,39 @@ async fn execute(context: &Context, request: &ChangeRequest, within: Duration) -
     match &request.change {
         Change::AddLearner(node) => changed(runner.add_learner(group, *node, within).await),
         Change::RemoveLearner(node) => changed(runner.remove_learner(group, *node, within).await),
+        Change::Voters(voters) if removes_leader(context, group, voters).await => {
+            ChangeReply::Refused("the leader has to hand the group over first".to_owned())
+        }
         Change::Voters(voters) => changed(runner.change_voters(group, voters, within).await),
         Change::Transfer(to) if *to == context.node => check_can_lead(context, group),
-        Change::Transfer(to) => transfer(context, group, *to, within).await,
+        Change::Transfer(to) => {
+            let transfer = Box::pin(transfer_unless_unwilling(context, group, *to, within));
+            timeout(within, transfer).await.unwrap_or(ChangeReply::Unknown)
+        }
     }
+}
+
+/// Whether this node leads, and a new change to `voters` leaves it out. It was then planned for an earlier leader.
+async fn removes_leader(context: &Context, group: GroupId, voters: &BTreeSet<NodeId>) -> bool {
+    !voters.contains(&context.node)
+        && context.runner.status(group).await.is_some_and(|status| status.serving && status.voters.len() == 1)
+}
+
+/// The planner does not know whether `to` is stopping or slow. If it is, any willing voter goes first.
+async fn transfer_unless_unwilling(
+    context: &Context,
+    group: GroupId,
+    to: NodeId,
+    within: Duration,
+) -> ChangeReply {
+    let began = Instant::now();
+    if context.runner.is_leader(group)
+        && let Err(reason) = check_willing_to_lead(context, group, to).await
+        && balance::hand_over_one(context, group).await
+    {
+        return ChangeReply::Refused(reason);
+    }
+    transfer(context, group, to, within.saturating_sub(began.elapsed())).await
 }
 
 /// Answers [`check_willing_to_lead`]: `Done` if this node leads, `NotLeader` if it is willing, and `Refused` otherwise.
