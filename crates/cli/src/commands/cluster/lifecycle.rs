@@ -67,16 +67,27 @@ pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Out
         let what = "is draining: it may still lead shards; watch it with `leasehold members --watch`";
         return Ok(print_done(format, &member.node, what));
     }
-    let remaining = |member: &pb::Member| match member.leads {
+    let remaining = |cluster: &pb::ClusterResponse, member: &pb::Member| match still_led(cluster, member) {
         0 => None,
-        leads => Some(format!("leads {}", plural(to_usize(leads), "shard"))),
+        leads => Some(format!("leads {}", plural(leads, "shard"))),
     };
-    wait(member, remaining)?;
+    wait(member, pb::Standing::Draining, remaining)?;
     Ok(print_done(
         format,
         &member.node,
         "is drained: not ready, leads nothing, until it is restarted or activated",
     ))
+}
+
+/// How many shards the member leads, or may lead again because no other node has taken over.
+pub(super) fn still_led(cluster: &pb::ClusterResponse, member: &pb::Member) -> usize {
+    let may_lead = |replica: &pb::ReplicaStatus| {
+        replica.node == member.id && (!member.answers || replica.role() == pb::Role::Leader)
+    };
+    let is_led = |shard: &&pb::ShardStatus| {
+        shard.leader == member.id || (shard.leader == 0 && shard.replicas.iter().any(may_lead))
+    };
+    cluster.shards.iter().filter(is_led).count()
 }
 
 /// Fails if a shard of the node has no other replica that may lead. The drain would never finish.
@@ -124,12 +135,13 @@ pub(in crate::commands) fn decommission(args: &DecommissionArgs, format: Format)
         return Ok(print_done(format, &member.node, what));
     }
     output::note("its replicas are moving to other nodes; interrupting this command does not stop that");
-    let remaining = |member: &pb::Member| match (member.standing(), member.replicas) {
+    let remaining = |_: &pb::ClusterResponse, member: &pb::Member| match (member.standing(), member.replicas)
+    {
         (pb::Standing::Dead, 0) => None,
         (_, 0) => Some("holds nothing any more".to_owned()),
         (_, replicas) => Some(format!("holds {}", plural(to_usize(replicas), "replica"))),
     };
-    wait(member, remaining)?;
+    wait(member, pb::Standing::Leaving, remaining)?;
     Ok(print_done(format, &member.node, "is gone: its process ends by itself, its data can be removed"))
 }
 
@@ -138,7 +150,11 @@ pub(super) fn check_capacity(cluster: &pb::ClusterResponse, member: &MemberArgs)
     let others = cluster
         .members
         .iter()
-        .filter(|other| other.standing() == pb::Standing::Active && !has_name_or_id(other, &member.node))
+        .filter(|other| {
+            other.standing() == pb::Standing::Active
+                && other.weight > 0
+                && !has_name_or_id(other, &member.node)
+        })
         .count();
     let needed = usize::try_from(cluster.replicas).unwrap_or(usize::MAX);
     if others >= needed {
@@ -153,9 +169,15 @@ pub(super) fn check_capacity(cluster: &pb::ClusterResponse, member: &MemberArgs)
     Err(Failure::error(anyhow!(what)).with_next_step("start another node first; it joins by itself"))
 }
 
-/// Polls the member and prints each change in progress, until `remaining` returns `None`.
-fn wait(target: &MemberArgs, remaining: impl Fn(&pb::Member) -> Option<String>) -> Result<(), Failure> {
+/// Polls the member and prints each change in progress, until `remaining` returns `None`. Fails if its `standing` is undone.
+fn wait(
+    target: &MemberArgs,
+    standing: pb::Standing,
+    remaining: impl Fn(&pb::ClusterResponse, &pb::Member) -> Option<String>,
+) -> Result<(), Failure> {
     let (mut last_printed, mut server_is_exiting) = (String::new(), false);
+    // The queried node may not have applied the new standing yet.
+    let mut has_begun = false;
     loop {
         let cluster = match fetch_cluster(&target.server) {
             Err(_) if server_is_exiting => return Ok(()),
@@ -166,7 +188,18 @@ fn wait(target: &MemberArgs, remaining: impl Fn(&pb::Member) -> Option<String>) 
         server_is_exiting = member.is_some_and(|member| {
             member.id == cluster.node && member.standing() == pb::Standing::Leaving && member.replicas == 0
         });
-        let Some(text) = member.and_then(&remaining) else { return Ok(()) };
+        let Some(member) = member else { return Ok(()) };
+        let Some(text) = remaining(&cluster, member) else { return Ok(()) };
+        has_begun |= member.standing() == standing;
+        if has_begun
+            && member.standing() != standing
+            && matches!(member.standing(), pb::Standing::Active | pb::Standing::Draining)
+        {
+            let what = anyhow!("{} was given another state meanwhile, and {text}", visible(&target.node));
+            return Err(
+                Failure::error(what).with_next_step("see `leasehold members`, and run this command again")
+            );
+        }
         if text != last_printed {
             output::note(format_args!("{} {text}", visible(&target.node)));
             last_printed = text;

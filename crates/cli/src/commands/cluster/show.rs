@@ -97,8 +97,9 @@ pub(in crate::commands) fn stalled_decommission(
         .iter()
         .filter(|member| member.standing() == pb::Standing::Leaving && member.replicas > 0);
     let leaving: Vec<_> = leaving.map(|member| names.name_or_dash(member.id)).collect();
-    let can_hold_replicas =
-        |member: &&pb::Member| matches!(member.standing(), pb::Standing::Active | pb::Standing::Draining);
+    let can_hold_replicas = |member: &&pb::Member| {
+        member.weight > 0 && matches!(member.standing(), pb::Standing::Active | pb::Standing::Draining)
+    };
     let active = cluster.members.iter().filter(can_hold_replicas).count();
     let needed = usize::try_from(cluster.replicas).unwrap_or(usize::MAX);
     if leaving.is_empty() || active >= needed {

@@ -11,6 +11,7 @@ fn member(id: u64, name: &str, standing: pb::Standing, answers: bool) -> pb::Mem
         zone: "zone-1".to_owned(),
         standing: standing.into(),
         answers,
+        weight: 100,
         replicas: 32,
         leads: 11,
         keys: answers.then_some(1_234_567),
@@ -244,4 +245,18 @@ fn the_last_node_that_can_lead_a_shard_is_not_drained() {
     assert!(lifecycle::check_successors(&cluster, "node-3").is_ok());
     (cluster.members[1].standing, cluster.members[1].answers) = (pb::Standing::Active.into(), false);
     assert!(lifecycle::check_successors(&cluster, "node-1").is_err());
+}
+
+#[test]
+fn a_drain_lasts_until_other_nodes_lead() {
+    let mut cluster = three_nodes();
+    let still_led = |cluster: &pb::ClusterResponse| lifecycle::still_led(cluster, &cluster.members[0]);
+    assert_eq!(still_led(&cluster), 2);
+    // The second shard is in a handover, which can still fail.
+    (cluster.shards[0].leader, cluster.shards[1].leader) = (102, 0);
+    assert_eq!(still_led(&cluster), 1);
+    cluster.shards[1].replicas[0].set_role(pb::Role::Follower);
+    assert_eq!(still_led(&cluster), 0);
+    cluster.members[0].answers = false;
+    assert_eq!(still_led(&cluster), 1);
 }
