@@ -22,6 +22,8 @@ use crate::peers::calls;
 
 /// How long a change may take: two entries on a majority's disks, or a handover.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
+/// A successor that takes longer to agree is passed over. That leaves time for a handover to another.
+const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How many leader hints are followed. If leadership moves faster, the caller retries later.
 const HOPS_MAX: usize = 4;
 
@@ -101,7 +103,7 @@ async fn removes_leader(context: &Context, group: GroupId, voters: &BTreeSet<Nod
         && context.runner.status(group).await.is_some_and(|status| status.serving && status.voters.len() == 1)
 }
 
-/// The planner does not know whether `to` is stopping or slow. If it is, any willing voter goes first.
+/// When the planner removes this node, it does not know whether `to` is stopping or slow. If it is, any willing voter goes first.
 async fn transfer_unless_unwilling(
     context: &Context,
     group: GroupId,
@@ -109,11 +111,14 @@ async fn transfer_unless_unwilling(
     within: Duration,
 ) -> ChangeReply {
     let began = Instant::now();
+    let is_moving_away =
+        |shard| context.control().moves().get(&shard).is_some_and(|moving| moving.from == Some(context.node));
     if context.runner.is_leader(group)
-        && let Err(reason) = check_willing_to_lead(context, group, to).await
+        && group.shard().is_none_or(is_moving_away)
+        && timeout(ASK_TIMEOUT, check_willing_to_lead(context, group, to)).await != Ok(Ok(()))
         && balance::hand_over_one(context, group).await
     {
-        return ChangeReply::Refused(reason);
+        return ChangeReply::Refused(format!("node {to} is not willing to lead, so another has taken over"));
     }
     transfer(context, group, to, within.saturating_sub(began.elapsed())).await
 }

@@ -2,7 +2,7 @@
 
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Reply};
-use leasehold_model::{NodeId, ShardId};
+use leasehold_model::NodeId;
 use leasehold_placement::NodeState;
 use leasehold_wire::peer::{Change, ChangeReply, ChangeRequest};
 use tokio::time::Instant;
@@ -13,23 +13,23 @@ use super::support::{
 use crate::Cluster;
 use crate::peers::calls::CHANGE;
 
-const SHARD: GroupId = GroupId::of_shard(ShardId(0));
+const GROUP: GroupId = GroupId::CONTROL;
 
-/// Three nodes: first the leader of [`SHARD`].
+/// Three nodes: first the leader of [`GROUP`].
 async fn leader_first(mut nodes: Vec<Cluster>) -> Vec<Cluster> {
     await_healthy(&nodes).await;
-    until("the shard has a leader", async || nodes.iter().any(leads)).await;
+    until("the group has a leader", async || nodes.iter().any(leads)).await;
     nodes.sort_by_cached_key(|node| !leads(node));
     nodes
 }
 
 fn leads(node: &Cluster) -> bool {
-    node.0.services().unwrap().runner.is_leader(SHARD)
+    node.0.services().unwrap().runner.is_leader(GROUP)
 }
 
 async fn request(from: &Cluster, to: NodeId, change: Change) -> ChangeReply {
-    let request = ChangeRequest { group: SHARD.0, change }.encode();
-    ChangeReply::decode(from.0.transport.call(to, CHANGE, SHARD, request, TEST_TIMEOUT).await.unwrap())
+    let request = ChangeRequest { group: GROUP.0, change }.encode();
+    ChangeReply::decode(from.0.transport.call(to, CHANGE, GROUP, request, TEST_TIMEOUT).await.unwrap())
         .unwrap()
 }
 
@@ -40,7 +40,7 @@ async fn a_leader_that_has_to_leave_passes_over_a_successor_that_is_stopping() {
     let nodes = leader_first(start_all(&setups).await).await;
     nodes[1].hand_over(TEST_TIMEOUT).await;
     request(&nodes[2], nodes[0].node(), Change::Transfer(nodes[1].node())).await;
-    until("the shard has a leader", async || nodes.iter().any(leads)).await;
+    until("the group has a leader", async || nodes.iter().any(leads)).await;
     assert!(!leads(&nodes[1]));
     stop_all(&nodes).await;
 }

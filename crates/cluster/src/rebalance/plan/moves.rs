@@ -163,13 +163,13 @@ fn start(view: &PlannerInput<'_>, target: &mut Target) -> Vec<Action> {
 /// not count towards the bounds. A move whose leader is merely being elected, or late with its status, still counts.
 pub(super) fn is_stalled(view: &PlannerInput<'_>, shard: ShardId, moving: &Move) -> bool {
     let Some(placement) = view.control.map().shards.get(index(shard)) else { return false };
-    let lacks_quorum = |voters: &[NodeId]| {
+    let lacks_quorum = |voters: BTreeSet<NodeId>| {
         let lost = voters.iter().filter(|node| view.unreachable_for(**node) >= TARGET_SILENT_MAX);
         2 * lost.count() >= voters.len()
     };
-    let staying = placement.replicas.iter().copied().filter(|node| Some(*node) != moving.from);
-    view.shard(shard).is_none()
-        && (lacks_quorum(&placement.replicas) || lacks_quorum(&Vec::from_iter(staying.chain(moving.to))))
+    let before = || placement.replicas.iter().copied();
+    let after = before().filter(|node| Some(*node) != moving.from).chain(moving.to);
+    view.shard(shard).is_none() && (lacks_quorum(before().collect()) || lacks_quorum(after.collect()))
 }
 
 /// The map after all current moves have finished. Planning from it avoids undoing them.
