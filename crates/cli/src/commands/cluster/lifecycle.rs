@@ -81,11 +81,12 @@ pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Out
 
 /// How many shards the member leads, or may lead again because no other node has taken over.
 pub(super) fn still_led(cluster: &pb::ClusterResponse, member: &pb::Member) -> usize {
-    let may_lead = |replica: &pb::ReplicaStatus| {
-        replica.node == member.id && (!member.answers || replica.role() == pb::Role::Leader)
-    };
     let is_led = |shard: &&pb::ShardStatus| {
-        shard.leader == member.id || (shard.leader == 0 && shard.replicas.iter().any(may_lead))
+        let own = shard.replicas.iter().find(|replica| replica.node == member.id);
+        let Some(own) = own.filter(|_| shard.leader == 0) else { return shard.leader == member.id };
+        let answering = shard.replicas.iter().filter(|replica| replica.role() != pb::Role::Unspecified);
+        // Without a majority, no other node can take over.
+        own.role() == pb::Role::Leader || (!member.answers && 2 * answering.count() > shard.replicas.len())
     };
     cluster.shards.iter().filter(is_led).count()
 }

@@ -258,5 +258,8 @@ fn a_drain_lasts_until_other_nodes_lead() {
     cluster.shards[1].replicas[0].set_role(pb::Role::Follower);
     assert_eq!(still_led(&cluster), 0);
     cluster.members[0].answers = false;
-    assert_eq!(still_led(&cluster), 1);
+    for (silent, led) in [(0, 1), (1, 0)] {
+        cluster.shards[1].replicas[silent].set_role(pb::Role::Unspecified);
+        assert_eq!(still_led(&cluster), led);
+    }
 }

@@ -112,7 +112,7 @@ async fn an_early_append_that_found_no_connection_is_sent_again_at_once() {
 async fn a_snapshot_that_cannot_be_sent_is_not_retried_at_once() {
     let (mut replica, dir) = (replica_of(peer_of(start(1).await)), tempfile::tempdir().unwrap());
     let snapshot = snapshot_from_path(openraft::SnapshotMeta::default(), dir.path().join("replaced"));
-    let (began, option) = (std::time::Instant::now(), RPCOption::new(Duration::from_secs(10)));
+    let (began, option) = (tokio::time::Instant::now(), RPCOption::new(Duration::from_secs(10)));
     let sent =
         replica.full_snapshot(Vote::new_committed(3, 1), snapshot, std::future::pending(), option).await;
     assert!(matches!(sent, Err(StreamingError::Unreachable(_))), "{sent:?}");

@@ -3,6 +3,7 @@
 use leasehold_client::stream::{Address, NodeStream};
 use leasehold_client::{Client, Config as ClientConfig, RetryAfter, Upstream};
 use leasehold_lease::recall::Notice;
+use tokio::time::sleep;
 
 use super::cluster::{ThreeNodes, wait_until_nothing_missing};
 use super::edges::{open_sidecar_stream, start_standalone};
