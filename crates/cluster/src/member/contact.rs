@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::catch_up::is_dead;
 use super::readiness::LeaderContact;
+use super::services::HAND_OVER_TIMEOUT;
 use super::{Inner, Phase, Services, each_second, replicas};
 use crate::membership::misplaced::TWO_CLUSTERS_ADVICE;
 use crate::membership::reconcile::is_leaving_with_shards_moved;
@@ -167,6 +168,8 @@ async fn rejoin(inner: &Inner, services: &Services, leader: NodeId) {
     let mut text = "this node was declared dead and is rejoining; keep its data directory".to_owned();
     match reply {
         Some(JoinReply::Refused(why)) => {
+            // This node may not have received the entry that declared it dead.
+            services.coordinator.step_down(HAND_OVER_TIMEOUT).await;
             // The leader can refuse before this node has noticed that its own decommission is finished.
             if tokio::time::timeout(
                 REGISTER_TIMEOUT,

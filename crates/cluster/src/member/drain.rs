@@ -34,7 +34,8 @@ pub(super) async fn watch(inner: Arc<Inner>) {
                 if drained { "drained: it isn't ready and leads nothing" } else { "no longer drained" };
             tracing::info!("this node is {state}");
         }
-        if drained && leads_any(services) {
+        // Its peers no longer send checks to a dead node.
+        if (drained || standing == Some(NodeState::Dead)) && leads_any(services) {
             services.coordinator.step_down(HAND_OVER_TIMEOUT).await;
         }
         tokio::select! {

@@ -8,7 +8,8 @@ use leasehold_wire::peer::{Change, ChangeReply, ChangeRequest};
 use tokio::time::Instant;
 
 use super::support::{
-    TEST_TIMEOUT, await_healthy, limit_concurrent_clusters, seed_setups, start_all, stop_all, until,
+    TEST_TIMEOUT, WITHOUT_STATE_HASHES, await_healthy, limit_concurrent_clusters, seed_setups, start_all,
+    stop_all, until,
 };
 use crate::Cluster;
 use crate::peers::calls::CHANGE;
@@ -66,5 +67,20 @@ async fn a_decommissioned_node_is_unhealthy_so_that_its_sidecars_leave() {
     assert_eq!(nodes[0].command(leave, Instant::now() + TEST_TIMEOUT).await, Ok(Reply::Done));
     until("it has left", async || *nodes[3].left().borrow()).await;
     assert!(nodes[3].health().is_err_and(|why| why.contains("decommissioned")), "{:?}", nodes[3].health());
+    stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_node_that_is_declared_dead_hands_its_shards_over() {
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(4);
+    let nodes = start_all(&setups).await;
+    await_healthy(&nodes).await;
+    let runner = &nodes[3].0.services().unwrap().runner;
+    let leads_a_shard = || runner.groups().into_iter().any(|group| group != GROUP && runner.is_leader(group));
+    until("it leads a shard", async || leads_a_shard()).await;
+    let dead = nodes[0].report(WITHOUT_STATE_HASHES).await.unwrap().declare_dead(nodes[3].node(), "a test");
+    assert_eq!(nodes[0].command(dead, Instant::now() + TEST_TIMEOUT).await, Ok(Reply::Done));
+    until("it leads none", async || !leads_a_shard()).await;
     stop_all(&nodes).await;
 }
