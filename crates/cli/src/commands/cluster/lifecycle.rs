@@ -136,12 +136,17 @@ pub(in crate::commands) fn decommission(args: &DecommissionArgs, format: Format)
         return Ok(print_done(format, &member.node, what));
     }
     output::note("its replicas are moving to other nodes; interrupting this command does not stop that");
-    let remaining = |_: &pb::ClusterResponse, member: &pb::Member| match (member.standing(), member.replicas)
-    {
-        (pb::Standing::Dead, 0) => None,
-        (_, 0) => Some("holds nothing any more".to_owned()),
-        (_, replicas) => Some(format!("holds {}", plural(to_usize(replicas), "replica"))),
-    };
+    let remaining =
+        |cluster: &pb::ClusterResponse, leaving: &pb::Member| match (leaving.standing(), leaving.replicas) {
+            (pb::Standing::Dead, 0) => None,
+            (_, 0) => Some("holds nothing any more".to_owned()),
+            (_, replicas) => {
+                let is_stuck = check_capacity(cluster, member).is_err();
+                let advice =
+                    if is_stuck { "; too few active nodes remain, see `leasehold members`" } else { "" };
+                Some(format!("holds {}{advice}", plural(to_usize(replicas), "replica")))
+            }
+        };
     wait(member, pb::Standing::Leaving, remaining)?;
     Ok(print_done(format, &member.node, "is gone: its process ends by itself, its data can be removed"))
 }
@@ -196,10 +201,9 @@ fn wait(
             && member.standing() != standing
             && matches!(member.standing(), pb::Standing::Active | pb::Standing::Draining)
         {
-            let what = anyhow!("{} was given another state meanwhile, and {text}", visible(&target.node));
-            return Err(
-                Failure::error(what).with_next_step("see `leasehold members`, and run this command again")
-            );
+            let change = if member.standing() == pb::Standing::Active { "activated" } else { "drained" };
+            let what = anyhow!("cancelled: {} was {change} meanwhile, and {text}", visible(&target.node));
+            return Err(Failure::error(what).with_next_step("check its state with `leasehold members`"));
         }
         if text != last_printed {
             output::note(format_args!("{} {text}", visible(&target.node)));
