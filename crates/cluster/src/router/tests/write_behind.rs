@@ -39,9 +39,8 @@ async fn check_until_answered_from_memory(nodes: &TestCluster, node: u64, leader
 
 /// Commits an entry, and so any takeover that is due.
 async fn commit(router: &Router) {
-    assert!(
-        acquire(router, one_token_per_key(None, &hourly_limit(10), &[key_on_shard(0, 9)])).await.admitted
-    );
+    let acquired = acquire(router, one_token_per_key(None, &hourly_limit(10), &[key_on_shard(0, 9)])).await;
+    assert!(acquired.admitted, "{acquired:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,7 +143,8 @@ async fn a_leader_that_lost_its_shard_with_work_pending_commits_when_it_leads_ag
     let nodes = TestCluster::with_shards(1).await;
     let leader = nodes.leader_of_shard(0).await;
     let (router, other) = (nodes.router(leader), leader % 3 + 1);
-    let mut keys = 2..;
+    // Not the key of `commit`, which has another limit.
+    let mut keys = 10..;
     while !router.leaders().has_work(ShardId(0)) {
         let batch = one_token_per_key(None, &limit(), &[key_on_shard(0, keys.next().unwrap())]);
         if router.leaders().answer_from_memory(ShardId(0), &batch.limits, &batch.commands[0]).is_none() {
