@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
 
@@ -191,3 +192,13 @@ def test_a_host_name_needs_only_one_address_that_listens(monkeypatch: pytest.Mon
     resolve_to(monkeypatch, [int(address.rpartition(":")[2]) for address in (down, node)])
     with Client(**options("http://localhost", "basic")) as client:
         assert client.check({"user": uuid4().hex})
+
+
+def test_an_event_loop_need_not_tell_when_a_timer_is_due(node: str) -> None:
+    class Loop(asyncio.SelectorEventLoop):
+        def call_later(self, *arguments: Any, **named: Any) -> Any:  # type: ignore[override]
+            # As uvloop does for a delay that rounds to 0 ms.
+            return SimpleNamespace(cancel=super().call_later(*arguments, **named).cancel)
+
+    with asyncio.Runner(loop_factory=Loop) as runner:
+        assert runner.run(AsyncClient(**options(node, "basic")).check({"user": uuid4().hex}))

@@ -224,12 +224,15 @@ class AsyncPool:
 async def _ticking_timeout(seconds: float) -> AsyncIterator[Callable[[], float]]:
     """Yields a function that returns the remaining seconds."""
     loop, ticks = asyncio.get_running_loop(), TICKS
-    timer: asyncio.TimerHandle
+    # uvloop's handle for a very short delay has no `when`.
+    due = loop.time() + seconds / TICKS
+    timer: asyncio.Handle
 
     def tick() -> None:
-        nonlocal ticks, timer
+        nonlocal ticks, due, timer
         ticks -= 1
         if ticks:
+            due = loop.time() + seconds / TICKS
             timer = loop.call_later(seconds / TICKS, tick)
         else:
             timeout.reschedule(loop.time())
@@ -237,7 +240,7 @@ async def _ticking_timeout(seconds: float) -> AsyncIterator[Callable[[], float]]
     async with asyncio.timeout(None) as timeout:
         timer = loop.call_later(seconds / TICKS, tick)
         try:
-            yield lambda: seconds * (ticks - 1) / TICKS + max(0, timer.when() - loop.time())
+            yield lambda: seconds * (ticks - 1) / TICKS + max(0, due - loop.time())
         finally:
             timer.cancel()
 
