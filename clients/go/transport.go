@@ -43,6 +43,10 @@ func newEndpoint(address string, config Config) (*endpoint, error) {
 		MaxConnsPerHost:     connectionsMax,
 		DisableCompression:  true,
 	}}
+	if tls := e.transport.TLSClientConfig; tls != nil {
+		// The caller's configuration may offer HTTP/2, which this transport does not speak.
+		tls.NextProtos = []string{"http/1.1"}
+	}
 	e.permits = make(chan struct{}, connectionsMax)
 	e.answeredAt.Store(&time.Time{})
 	u, err := url.Parse(address)

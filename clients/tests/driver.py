@@ -187,10 +187,12 @@ def serve(target: str, *, unprotected: bool = False, stacked: bool = False, **op
     return listen(is_asgi=target in ("fastapi", "django-asgi"), slot=slot)
 
 
-def connect(target: str, tls: Fields | None = None, **options: Any) -> None:
+def connect(target: str, tls: Fields | None = None, alpn: list[str] | None = None, **options: Any) -> None:
     close()
     if tls:
         options["tls"] = ssl.create_default_context(cafile=tls["ca"])
+        if alpn:
+            options["tls"].set_alpn_protocols(alpn)
         if "cert" in tls:
             options["tls"].load_cert_chain(tls["cert"], tls["key"])
     current["client"] = (AsyncClient if target in ("fastapi", "python-async") else Client)(**options)

@@ -3,7 +3,7 @@
 A driver is a program that uses one package. It reads a JSON command per line, and prints {"result"} or
 {"error", "request_id"}:
 
-    connect                               creates the client that later commands use
+    connect                               creates the client that later commands use; its `tls` offers `alpn`
     check, peek, report, refund, reset    call it; with `expired`, Go passes a context whose deadline has passed;
                                           with `deadline_ms`, the caller gives up after that time
     reserve, settle, renew, usage         call it; reserve is cancelled when the file `block` disappears

@@ -52,7 +52,7 @@ export class Endpoint {
     const pool = { keepAlive: true, maxFreeSockets: CONNECTIONS_MAX };
     this.#agent =
       protocol === "https:"
-        ? new https.Agent({ secureContext: createSecureContext(tls), ...tls, ...pool })
+        ? new https.Agent({ secureContext: createSecureContext(tls), ...tls, ALPNProtocols: ["http/1.1"], ...pool })
         : new http.Agent(pool);
     this.#target = {
       ...(socketPath ? { socketPath } : { protocol, hostname, port }),

@@ -42,6 +42,7 @@ interface Command {
   timeout_ms: number;
   api_key?: string;
   tls?: Record<string, string>;
+  alpn?: string[];
   attributes: Attributes;
   calls: number;
   stall_ms?: number;
@@ -81,7 +82,7 @@ function connect(command: Command): Client {
     onUnavailable: command.on_unavailable,
     timeoutMs: command.timeout_ms,
     apiKey: command.api_key,
-    tls: command.tls && Object.fromEntries(files),
+    tls: command.tls && { ...Object.fromEntries(files), ALPNProtocols: command.alpn },
     logger: { warn: (message) => warnings.push(message) },
   });
 }

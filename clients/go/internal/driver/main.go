@@ -24,7 +24,7 @@ import (
 
 type command struct {
 	Do, Target, Domain, Rule string
-	Addresses                []string
+	Addresses, ALPN          []string
 	Attributes               leasehold.Attributes
 	Cost                     *int
 	Calls                    int
@@ -161,7 +161,7 @@ func connect(c command) {
 		Logger:        slog.New(slog.NewTextHandler(warnings, nil)),
 	}
 	if c.TLS != nil {
-		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+		config.TLS = &tls.Config{RootCAs: x509.NewCertPool(), NextProtos: c.ALPN}
 		config.TLS.RootCAs.AppendCertsFromPEM(must(os.ReadFile(c.TLS.CA)))
 		if c.TLS.Cert != "" {
 			config.TLS.Certificates = []tls.Certificate{must(tls.LoadX509KeyPair(c.TLS.Cert, c.TLS.Key))}

@@ -45,6 +45,9 @@ class Endpoint:
         self.address = address
         self.host = url.hostname or "localhost"
         self.tls = (tls or ssl.create_default_context()) if url.scheme == "https" else None
+        if self.tls:
+            # The caller's context may offer HTTP/2, and a context cannot be copied.
+            self.tls.set_alpn_protocols(["http/1.1"])
         self.headers = [("host", url.netloc or "localhost"), ("content-type", "application/json")]
         if api_key:
             self.headers.append(("x-leasehold-key", api_key))
