@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// An address that failed is tried last for this long.
+	// An address that failed is tried last for this long. Then one call probes it.
 	avoidFor = 5 * time.Second
 	// Each kind of warning is logged at most once in this time.
 	warningInterval = 10 * time.Second
@@ -307,7 +307,7 @@ func (c *Client) sendWithin(ctx context.Context, operation string, request call,
 		r, err := e.post(ctx, operation, body, timeout)
 		switch {
 		case err == nil:
-			c.avoid(e, 0)
+			c.avoid(e, time.Time{})
 			if len(failures) > 0 {
 				c.warn("failed over", strings.Join(failures, "; "))
 			}
@@ -316,15 +316,16 @@ func (c *Client) sendWithin(ctx context.Context, operation string, request call,
 			}
 			return r, nil
 		case errors.As(err, new(*RejectedError)):
+			c.avoid(e, time.Time{})
 			return nil, err
 		case ctx.Err() != nil:
 			// Callers whose deadlines are all shorter than Timeout must still get away from an address that hangs.
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				c.avoid(e, avoidFor)
+				c.avoid(e, time.Now().Add(avoidFor))
 			}
 			return nil, ctx.Err()
 		}
-		c.avoid(e, avoidFor)
+		c.avoid(e, time.Now().Add(avoidFor))
 		remaining -= min(timeout, time.Since(started))
 		failures = append(failures, fmt.Sprintf("%s: %v", e.address, err))
 	}
@@ -335,15 +336,20 @@ func (c *Client) preferred() []*endpoint {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	return slices.SortedStableFunc(slices.Values(c.endpoints), func(a, b *endpoint) int {
+	endpoints := slices.SortedStableFunc(slices.Values(c.endpoints), func(a, b *endpoint) int {
 		return cmp.Compare(max(a.avoidUntil.Sub(now), 0), max(b.avoidUntil.Sub(now), 0))
 	})
+	if first := endpoints[0]; !first.avoidUntil.IsZero() && !first.avoidUntil.After(now) {
+		// This call is the probe, so the others stay away.
+		first.avoidUntil = now.Add(avoidFor)
+	}
+	return endpoints
 }
 
-func (c *Client) avoid(e *endpoint, d time.Duration) {
+func (c *Client) avoid(e *endpoint, until time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e.avoidUntil = time.Now().Add(d)
+	e.avoidUntil = until
 }
 
 func (c *Client) warn(kind string, detail any) {

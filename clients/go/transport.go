@@ -29,7 +29,7 @@ type endpoint struct {
 	transport               *http.Transport
 	permits                 chan struct{}
 	answeredAt              atomic.Pointer[time.Time]
-	avoidUntil              time.Time // guarded by Client.mu
+	avoidUntil              time.Time // zero if the address has answered since it failed; guarded by Client.mu
 }
 
 func newEndpoint(address string, config Config) (*endpoint, error) {

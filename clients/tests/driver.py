@@ -9,6 +9,7 @@ import ssl
 import sys
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from logging.handlers import BufferingHandler
 from os.path import exists
@@ -200,7 +201,10 @@ def connect(target: str, tls: Fields | None = None, alpn: list[str] | None = Non
 
 
 async def burst(calls: int, attributes: Fields, stall_ms: int = 0) -> list[int]:
-    decisions = asyncio.gather(*(current["client"].check(attributes) for _ in range(calls)))
+    if isinstance(client := current["client"], Client):
+        with ThreadPoolExecutor(calls) as threads:
+            return [decision.status for decision in threads.map(client.check, [attributes] * calls)]
+    decisions = asyncio.gather(*(client.check(attributes) for _ in range(calls)))
     loop.call_soon(time.sleep, stall_ms / 1000)
     return [decision.status for decision in await decisions]
 

@@ -215,6 +215,8 @@ class Call(NamedTuple):
 class Relay(ThreadingHTTPServer):
     """Records calls on their way to a real node. `fault` is "close", "lose reply" or "overload"."""
 
+    request_queue_size = 128
+
     def __init__(self, node: str) -> None:
         super().__init__(("127.0.0.1", 0), _RelayHandler)
         self.node = node.removeprefix("http://")

@@ -28,7 +28,7 @@ import { checkOptions, list, TIMER_MS_MAX } from "./options.js";
 import { AdmittedIds, attemptId, jitterOf, needsNewId } from "./request-ids.js";
 import { Endpoint } from "./transport.js";
 
-/** An address that failed is tried last for this long. */
+/** An address that failed is tried last for this long. Then one call probes it. */
 const AVOID_MS = 5000;
 /** Each kind of warning is logged at most once in this time. */
 const WARNING_INTERVAL_MS = 10_000;
@@ -358,6 +358,9 @@ export class Client {
     const now = performance.now();
     let remainingMs = Math.min(this.#timeoutMs, withinMs);
     const endpoints = this.#endpoints.toSorted((a, b) => Math.max(a.avoidUntil, now) - Math.max(b.avoidUntil, now));
+    const [first] = endpoints;
+    // This call is the probe, so the others stay away.
+    if (first?.avoidUntil && first.avoidUntil <= now) first.avoidUntil = now + AVOID_MS;
     const failures: string[] = [];
     for (const endpoint of endpoints) {
       // An address that hangs must leave time for the next.
@@ -371,7 +374,10 @@ export class Client {
         if (reply.body.unknown_domain) this.warn("nothing is limited", `the domain "${call.domain}" has no rules`);
         return reply;
       } catch (error) {
-        if (error instanceof RejectedError) throw error;
+        if (error instanceof RejectedError) {
+          endpoint.avoidUntil = 0;
+          throw error;
+        }
         if (signal?.aborted) {
           // Callers that all give up before the timeout must still get away from an address that hangs.
           endpoint.unansweredSince ??= started;

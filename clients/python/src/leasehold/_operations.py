@@ -36,7 +36,7 @@ from ._transport import Endpoint
 
 # A socket takes its timeout as 32 bits of milliseconds.
 TIMEOUT_SECONDS_MAX = 2_147_483
-# An address that failed is tried last for this long.
+# An address that failed is tried last for this long. Then one call probes it.
 AVOID_SECONDS = 5
 # Each kind of warning is logged at most once in this time.
 WARNING_INTERVAL_SECONDS = 10
@@ -373,6 +373,9 @@ class BaseClient(ABC):
     ) -> Steps[Reply]:
         now, remaining = time.monotonic(), timeout or self._timeout
         endpoints = sorted(self._endpoints, key=lambda endpoint: max(endpoint.avoid_until, now))
+        if 0 < endpoints[0].avoid_until <= now:
+            # This call is the probe, so the others stay away.
+            endpoints[0].avoid_until = now + AVOID_SECONDS
         failures = []
         for endpoint in endpoints:
             # An address that hangs must leave time for the next.
@@ -386,6 +389,9 @@ class BaseClient(ABC):
                 endpoint.avoid_until = time.monotonic() + AVOID_SECONDS
                 failures.append(f"{endpoint.address}: {str(error) or 'timed out'}")
                 continue
+            except RejectedError:
+                endpoint.avoid_until = 0
+                raise
             except GeneratorExit:
                 # Callers that all give up before the timeout must still get away from an address that hangs.
                 since = endpoint.unanswered_since = endpoint.unanswered_since or started
