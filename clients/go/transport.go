@@ -82,14 +82,16 @@ func (e *endpoint) post(ctx context.Context, operation string, body []byte, time
 	if min(time.Since(queuedAt), time.Since(*e.answeredAt.Load())) >= timeout {
 		return nil, context.DeadlineExceeded
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	attempt, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	// Connecting uses up part of the timeout. net/http calls GotConn before it writes the headers, also for a retry.
 	started, remainingMs := time.Now(), []string{""}
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) {
+	var reused atomic.Bool
+	attempt = httptrace.WithClientTrace(attempt, &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
+		reused.Store(info.Reused)
 		remainingMs[0] = strconv.FormatInt(max(1, (timeout-time.Since(started)).Milliseconds()), 10)
 	}})
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, e.origin+"/v1/"+operation, bytes.NewReader(body))
+	request, err := http.NewRequestWithContext(attempt, http.MethodPost, e.origin+"/v1/"+operation, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
@@ -104,6 +106,10 @@ func (e *endpoint) post(ctx context.Context, operation string, body []byte, time
 	}
 	response, err := e.transport.RoundTrip(request)
 	if err != nil {
+		// If the machine has died, each idle connection would cost another call its timeout.
+		if reused.Load() && ctx.Err() == nil && e.answeredAt.Load().Before(started) {
+			e.transport.CloseIdleConnections()
+		}
 		return nil, err
 	}
 	defer response.Body.Close()

@@ -227,6 +227,8 @@ class Relay(ThreadingHTTPServer):
         self.fault = ""
         self.overloaded: bytes | None = None
         """Calls whose body contains this get a 503."""
+        self.dead_ports: set[int] = set()
+        """Calls from these source ports are never answered."""
         self.delays: dict[str, float] = {}
         """Seconds, by path."""
         self.refusals = 0
@@ -269,6 +271,9 @@ class _RelayHandler(BaseHTTPRequestHandler):
         # Read first, so that a case which has seen this call changes only later ones.
         fault, overloaded = self.server.fault, self.server.overloaded
         self.server.calls.append(Call(self.path, headers, first_values, self.client_address[1], json.loads(body)))
+        if self.client_address[1] in self.server.dead_ports:
+            self.rfile.read()
+            return
         if fault == "overload" or (overloaded and overloaded in body):
             self.send_error(503)
             return

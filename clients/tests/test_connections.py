@@ -35,3 +35,30 @@ def test_one_call_probes_an_address_that_failed(drivers: dict[str, Driver], rela
     for client in clients:
         client.call()
     assert arrivals(relay) == [2, 2, 2]
+
+
+def fill_pool(client: Subject, relay: Relay) -> set[int]:
+    """Returns the source ports of the idle connections."""
+    relay.delays["/v1/check"] = 0.1
+    client.connect(addresses=[relay.address], timeout_ms=700)
+    for _ in polling("four connections are idle"):
+        if 503 not in client.call("burst", calls=4) and len(ports := {c.source_port for c in relay.calls[-4:]}) == 4:
+            break
+    relay.calls.clear()
+    return ports
+
+
+def test_connections_that_died_together_cost_one_call(client: Subject, relay: Relay) -> None:
+    relay.dead_ports = fill_pool(client, relay)
+    assert client.call()["status"] == 503
+    client.call("peek")
+    assert relay.calls[-1].source_port not in relay.dead_ports
+
+
+def test_a_timeout_among_answers_keeps_the_other_connections(client: Subject, relay: Relay) -> None:
+    ports = fill_pool(client, relay)
+    relay.dead_ports = {min(ports)}
+    statuses = client.call("burst", calls=4)
+    client.call("peek")
+    # On a busy machine, all of them may have timed out.
+    assert relay.calls[-1].source_port in ports or statuses == [503] * 4

@@ -67,8 +67,12 @@ export class Endpoint {
     if (++this.#calls > CONNECTIONS_MAX) await new Promise<void>((resume) => this.#queue.push(resume));
     try {
       if (this.#failedAt - Math.max(queuedAt, this.#answeredAt) >= timeoutMs) throw new Error("timed out");
+      const started = performance.now();
       const response = await this.#send(path, body, timeoutMs, signal).catch((error) => {
-        if (!signal?.aborted) this.#failedAt = performance.now();
+        if (signal?.aborted) throw error;
+        this.#failedAt = performance.now();
+        // If the machine has died, each idle connection would cost another call its timeout.
+        if (this.#answeredAt < started) this.closeIdle();
         throw error;
       });
       this.#answeredAt = performance.now();

@@ -100,12 +100,24 @@ class Pool:
         self._endpoint = endpoint
         self._idle: deque[socket.socket] = deque()
         self._pid = os.getpid()
+        self._answered_at = 0.0
 
     def post(self, path: str, body: bytes, timeout: float) -> Response:
-        deadline = monotonic() + timeout
+        started = monotonic()
         if self._pid != os.getpid():
             self.close()
             self._pid = os.getpid()
+        try:
+            response = self._send(path, body, started + timeout)
+        except OSError:
+            # If the machine has died, each idle connection would cost another call its timeout.
+            if self._answered_at < started:
+                self.close()
+            raise
+        self._answered_at = monotonic()
+        return response
+
+    def _send(self, path: str, body: bytes, deadline: float) -> Response:
         # There may be no idle connection, or the server may have closed it.
         with suppress(IndexError, ConnectionError, ssl.SSLError):
             return self._exchange(self._idle.pop(), path, body, deadline)
@@ -170,10 +182,14 @@ class AsyncPool:
         async with state.permits:
             if self._failed_at - max(queued_at, self._answered_at) >= timeout:
                 raise TimeoutError
+            started = monotonic()
             try:
                 response = await self._send(path, body, timeout, state.idle)
             except OSError:
                 self._failed_at = monotonic()
+                # If the machine has died, each idle connection would cost another call its timeout.
+                if self._answered_at < started:
+                    _close_idle(state.idle)
                 raise
             self._answered_at = monotonic()
             return response
@@ -197,8 +213,7 @@ class AsyncPool:
             yield idle
         finally:
             self._loops.pop(loop, None)
-            for _, writer in idle:
-                writer.transport.abort()
+            _close_idle(idle)
 
     async def _connect(self) -> Stream:
         to = self._endpoint
@@ -221,6 +236,12 @@ class AsyncPool:
                 cleanup.pop_all()
                 idle.append(stream)
         return response
+
+
+def _close_idle(idle: list[Stream]) -> None:
+    while idle:
+        _, writer = idle.pop()
+        writer.transport.abort()
 
 
 @asynccontextmanager
