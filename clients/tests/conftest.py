@@ -74,7 +74,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]
         return subprocess.check_output([BINARY, "certs", *arguments.split()], cwd=folder, text=True)
 
     certs("init --cluster test")
-    certs("issue node one --address 127.0.0.1")
+    certs("issue node one --address 127.0.0.1 --address leasehold.test")
     certs("issue edge app --domain basic")
     key = certs("key app --domain basic --domain statuses --file keys")
     names = {"ca": "ca.pem", "certificate": "node-one.pem", "key": "node-one.key"}

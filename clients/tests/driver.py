@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from logging.handlers import BufferingHandler
 from os.path import exists
-from threading import Thread
+from threading import Event, Thread
 from typing import Any
 
 import fastapi
@@ -142,6 +142,7 @@ BUILDERS: dict[str, Callable[[list[Fields]], Any]] = {
 current: Fields = {}
 warnings = BufferingHandler(1000)
 loop = asyncio.new_event_loop()
+getaddrinfo = socket.getaddrinfo
 
 
 @cache
@@ -200,6 +201,19 @@ def connect(target: str, tls: Fields | None = None, alpn: list[str] | None = Non
     warnings.flush()
 
 
+def resolve(ips: list[str], stall: bool = False) -> None:
+    def look_up(host: str, *arguments: Any, **named: Any) -> Any:
+        if host != "leasehold.test":
+            return getaddrinfo(host, *arguments, **named)
+        if stall:
+            Event().wait()
+        if not ips:
+            raise socket.gaierror("no such host")
+        return [found for ip in ips for found in getaddrinfo(ip, *arguments, **named)]
+
+    vars(socket)["getaddrinfo"] = look_up
+
+
 async def burst(calls: int, attributes: Fields, stall_ms: int = 0) -> list[int]:
     if isinstance(client := current["client"], Client):
         with ThreadPoolExecutor(calls) as threads:
@@ -249,6 +263,9 @@ def run(do: str, **fields: Any) -> object:
             fields[name] = fields.pop(f"{name}_ms") / 1000
     if do == "connect":
         connect(**fields)
+        return None
+    if do == "resolve":
+        resolve(**fields)
         return None
     if do == "close":
         close()

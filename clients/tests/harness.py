@@ -12,6 +12,8 @@ A driver is a program that uses one package. It reads a JSON command per line, a
                                           returns whether the reservation was lost, which ends the work
     burst                                 makes `calls` checks at once, and returns their statuses;
                                           blocks the event loop for `stall_ms` once they have started
+    resolve                               makes HOST resolve to `ips`, or fail if there are none; with `stall`, a
+                                          lookup in Python and Node never ends
     close                                 closes the client
     warnings                              returns what it has logged
     serve                                 starts an application behind the middleware, and returns its port
@@ -48,6 +50,7 @@ import pytest
 
 HERE = Path(__file__).resolve().parent
 RULES = str(HERE / "rules.yaml")
+HOST = "leasehold.test"
 BINARY = os.environ["LEASEHOLD_BIN"]
 # Generous, because the machine may be busy.
 TIMEOUT_SECONDS = 60

@@ -4,7 +4,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from harness import Driver, Relay, Subject, polling
+import pytest
+
+from harness import HOST, Driver, Relay, Subject, polling
 
 
 def test_tls_settings_that_offer_http2_still_work(client: Subject, secure: dict[str, Any]) -> None:
@@ -62,3 +64,29 @@ def test_a_timeout_among_answers_keeps_the_other_connections(client: Subject, re
     client.call("peek")
     # On a busy machine, all of them may have timed out.
     assert relay.calls[-1].source_port in ports or statuses == [503] * 4
+
+
+@pytest.mark.parametrize("client", ["python-sync", "python-async", "node"], indirect=True)
+def test_a_host_name_outlives_its_resolver(client: Subject, relay: Relay) -> None:
+    relay.fault = "close"
+    client.driver("resolve", ips=[])
+    assert client.connect(addresses=[f"http://{HOST}:{relay.server_port}"], timeout_ms=5000).call()["status"] == 503
+    assert "no such host" in client.driver("warnings")
+    client.driver("resolve", ips=["127.0.0.1"])
+    assert client.call()["remaining"] == [2]
+    client.driver("resolve", ips=[])
+    assert client.call()["remaining"] == [1]
+    if client.target != "python-sync":
+        client.driver("resolve", ips=[], stall=True)
+        assert client.call()["remaining"] == [0]
+
+
+@pytest.mark.parametrize("client", ["python-sync", "python-async", "node"], indirect=True)
+def test_a_host_name_can_move(client: Subject, secure: dict[str, Any]) -> None:
+    client.driver("resolve", ips=["127.0.0.2"])
+    client.connect(**secure | {"addresses": [secure["addresses"][0].replace("127.0.0.1", HOST)]})
+    assert client.call()["status"] == 503
+    client.driver("resolve", ips=["127.0.0.1"])
+    for _ in polling("the new address is used"):
+        if client.call()["status"] == 200:
+            break

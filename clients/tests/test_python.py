@@ -6,8 +6,10 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
@@ -176,7 +178,10 @@ def test_a_timeout_either_works_or_is_rejected(node: str) -> None:
 
 def resolve_to(monkeypatch: pytest.MonkeyPatch, ports: list[int]) -> None:
     found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port)) for port in ports]
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+    real = socket.getaddrinfo
+    monkeypatch.setattr(
+        socket, "getaddrinfo", lambda host, *rest, **_: found if host == "localhost" else real(host, *rest)
+    )
 
 
 def test_the_addresses_of_a_host_name_share_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -202,3 +207,17 @@ def test_an_event_loop_need_not_tell_when_a_timer_is_due(node: str) -> None:
 
     with asyncio.Runner(loop_factory=Loop) as runner:
         assert runner.run(AsyncClient(**options(node, "basic")).check({"user": uuid4().hex}))
+
+
+def test_a_lookup_does_not_wait_for_the_applications_threads(node: str) -> None:
+    async def check() -> None:
+        loop, done = asyncio.get_running_loop(), threading.Event()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        loop.run_in_executor(None, done.wait)
+        try:
+            client = AsyncClient(**options(node.replace("127.0.0.1", "localhost"), "basic", 5))
+            assert await client.check({"user": uuid4().hex})
+        finally:
+            done.set()
+
+    asyncio.run(check())

@@ -4,6 +4,7 @@ import http from "node:http";
 import https from "node:https";
 import { type ConnectionOptions, createSecureContext, TLSSocket } from "node:tls";
 import { urlToHttpOptions } from "node:url";
+import { Host } from "./host.js";
 
 /**
  * Further calls queue for as long as the address keeps answering. Otherwise a burst would time out on its own
@@ -29,6 +30,7 @@ export class Endpoint {
   #failedAt = 0;
   #calls = 0;
   readonly #queue: (() => void)[] = [];
+  readonly #host = new Host();
   readonly #agent: http.Agent;
   readonly #target: http.RequestOptions;
   readonly #headers: http.OutgoingHttpHeaders;
@@ -88,7 +90,7 @@ export class Endpoint {
       const timeoutMs = Math.max(1, Math.floor(remainingMs));
       const tickMs = Math.ceil(timeoutMs / TICKS);
       const headers = { ...this.#headers, "content-length": body.length };
-      const request = http.request({ ...this.#target, path, headers, signal });
+      const request = http.request({ ...this.#target, path, headers, signal, lookup: this.#host.lookup(timeoutMs) });
       let tickedAt = performance.now();
       const timer = setInterval(() => {
         tickedAt = performance.now();

@@ -1,9 +1,10 @@
 // Runs the commands of the shared cases. clients/tests/harness.py describes the protocol and the application.
 
+import dns from "node:dns";
 import { once } from "node:events";
 import { existsSync, readFileSync } from "node:fs";
 import { type RequestListener, type Server, ServerResponse } from "node:http";
-import type { AddressInfo, Socket } from "node:net";
+import type { AddressInfo, LookupFunction, Socket } from "node:net";
 import { createInterface } from "node:readline";
 import { pipeline, Readable } from "node:stream";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -18,6 +19,7 @@ import { rateLimit as plugin } from "leasehold/fastify";
 interface Command {
   do:
     | "connect"
+    | "resolve"
     | "close"
     | "serve"
     | "warnings"
@@ -43,6 +45,8 @@ interface Command {
   api_key?: string;
   tls?: Record<string, string>;
   alpn?: string[];
+  ips: string[];
+  stall?: boolean;
   attributes: Attributes;
   calls: number;
   stall_ms?: number;
@@ -85,6 +89,17 @@ function connect(command: Command): Client {
     tls: command.tls && { ...Object.fromEntries(files), ALPNProtocols: command.alpn },
     logger: { warn: (message) => warnings.push(message) },
   });
+}
+
+const realLookup = dns.lookup;
+
+function resolve({ ips, stall }: Command): void {
+  const lookup: LookupFunction = (host, options, callback) => {
+    if (host !== "leasehold.test") return realLookup(host, options, callback);
+    const found = ips.map((address) => ({ address, family: 4 }));
+    if (!stall) setImmediate(callback, ips.length > 0 ? null : new Error("no such host"), found);
+  };
+  Object.assign(dns, { lookup });
 }
 
 function options(command: Command, attribute = "user"): MiddlewareOptions<Request> {
@@ -215,6 +230,8 @@ async function run(command: Command): Promise<unknown> {
       client = connect(command);
       warnings = [];
       return null;
+    case "resolve":
+      return resolve(command);
     case "warnings":
       return warnings.join("\n");
     case "serve":

@@ -13,6 +13,8 @@ from urllib.parse import urlsplit
 
 import h11
 
+from ._host import Host
+
 # Further asyncio calls queue for as long as the address keeps answering. Otherwise a burst would time out on its own
 # connections and look like an outage. Blocking calls are bounded by their threads, and keep this many connections.
 CONNECTIONS_MAX = 128
@@ -33,7 +35,7 @@ class Endpoint:
         mistake = f"addresses: cannot use {address!r}; write http://HOST:PORT, https://HOST:PORT or unix:/PATH"
         try:
             url = urlsplit(address)
-            self.port = url.port or (443 if url.scheme == "https" else 80)
+            port = url.port or (443 if url.scheme == "https" else 80)
         except ValueError:
             raise ValueError(mistake) from None
         self.unix = url.path if url.scheme == "unix" and url.path.startswith("/") and not url.netloc else None
@@ -43,7 +45,7 @@ class Endpoint:
         if tls and url.scheme == "http":
             raise ValueError(f"tls: {address} is not encrypted; write https://")
         self.address = address
-        self.host = url.hostname or "localhost"
+        self.host = Host(url.hostname or "localhost", port)
         self.tls = (tls or ssl.create_default_context()) if url.scheme == "https" else None
         if self.tls:
             # The caller's context may offer HTTP/2, and a context cannot be copied.
@@ -136,11 +138,11 @@ class Pool:
                 connection.settimeout(_remaining(deadline))
                 connection.connect(to.unix)
             else:
-                connection = cleanup.enter_context(_connect_tcp(to.host, to.port, deadline))
+                connection = cleanup.enter_context(_connect_tcp(to.host, deadline))
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if to.tls:
                 connection.settimeout(_remaining(deadline))
-                connection = to.tls.wrap_socket(connection, server_hostname=to.host)
+                connection = to.tls.wrap_socket(connection, server_hostname=to.host.name)
             cleanup.pop_all()
         return connection
 
@@ -200,7 +202,8 @@ class AsyncPool:
                 # The server may have closed it.
                 with suppress(ConnectionError, ssl.SSLError):
                     return await self._exchange(idle.pop(), Exchange(self._endpoint, path, body, remaining()), idle)
-            return await self._exchange(await self._connect(), Exchange(self._endpoint, path, body, remaining()), idle)
+            stream = await self._connect(remaining)
+            return await self._exchange(stream, Exchange(self._endpoint, path, body, remaining()), idle)
 
     async def close(self) -> None:
         if state := self._loops.get(asyncio.get_running_loop()):
@@ -215,11 +218,14 @@ class AsyncPool:
             self._loops.pop(loop, None)
             _close_idle(idle)
 
-    async def _connect(self) -> Stream:
+    async def _connect(self, remaining: Callable[[], float]) -> Stream:
         to = self._endpoint
         if to.unix:
             return await asyncio.open_unix_connection(to.unix)
-        return await asyncio.open_connection(to.host, to.port, ssl=to.tls)
+        reader, writer = await _connect_tcp_async(to.host, remaining)
+        if to.tls:
+            await writer.start_tls(to.tls, server_hostname=to.host.name)
+        return reader, writer
 
     @staticmethod
     async def _exchange(stream: Stream, exchange: Exchange, idle: list[Stream]) -> Response:
@@ -269,18 +275,22 @@ async def _ticking_timeout(seconds: float) -> AsyncIterator[Callable[[], float]]
             timer.cancel()
 
 
-def _connect_tcp(host: str, port: int, deadline: float) -> socket.socket:
-    """socket.create_connection would give each of the host's addresses the whole timeout."""
-    failure = OSError(f"{host} has no address")
-    for family, kind, protocol, _, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+def _connect_tcp(host: Host, deadline: float) -> socket.socket:
+    failure = OSError(f"{host.name} has no address")
+    for target in host.resolve():
         timeout = _remaining(deadline)
         try:
-            with ExitStack() as cleanup:
-                connection = cleanup.enter_context(socket.socket(family, kind, protocol))
-                connection.settimeout(timeout)
-                connection.connect(address)
-                cleanup.pop_all()
-                return connection
+            return socket.create_connection(target, timeout)
+        except OSError as error:
+            failure = error
+    raise failure
+
+
+async def _connect_tcp_async(host: Host, remaining: Callable[[], float]) -> Stream:
+    failure = OSError(f"{host.name} has no address")
+    for target in await host.resolve_async(remaining()):
+        try:
+            return await asyncio.open_connection(*target)
         except OSError as error:
             failure = error
     raise failure
