@@ -34,9 +34,9 @@ type endpoint struct {
 
 func newEndpoint(address string, config Config) (*endpoint, error) {
 	// A dial outlives the request that started it, so it needs timeouts of its own.
-	dialer := &net.Dialer{Timeout: config.Timeout}
+	dialer := &hostDialer{Dialer: net.Dialer{Timeout: config.Timeout}}
 	e := &endpoint{address: address, apiKey: config.APIKey, transport: &http.Transport{
-		DialContext:         dialer.DialContext,
+		DialContext:         dialer.dial,
 		TLSClientConfig:     config.TLS.Clone(),
 		TLSHandshakeTimeout: config.Timeout,
 		MaxIdleConnsPerHost: connectionsMax,

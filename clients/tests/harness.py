@@ -13,7 +13,7 @@ A driver is a program that uses one package. It reads a JSON command per line, a
     burst                                 makes `calls` checks at once, and returns their statuses;
                                           blocks the event loop for `stall_ms` once they have started
     resolve                               makes HOST resolve to `ips`, or fail if there are none; with `stall`, a
-                                          lookup in Python and Node never ends
+                                          lookup in Python and Node never ends; `stall_ms` blocks Node after the next
     close                                 closes the client
     warnings                              returns what it has logged
     serve                                 starts an application behind the middleware, and returns its port

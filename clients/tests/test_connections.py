@@ -1,5 +1,6 @@
 """How every client connects, and leaves connections and addresses that have failed."""
 
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -81,12 +82,32 @@ def test_a_host_name_outlives_its_resolver(client: Subject, relay: Relay) -> Non
         assert client.call()["remaining"] == [0]
 
 
-@pytest.mark.parametrize("client", ["python-sync", "python-async", "node"], indirect=True)
 def test_a_host_name_can_move(client: Subject, secure: dict[str, Any]) -> None:
     client.driver("resolve", ips=["127.0.0.2"])
-    client.connect(**secure | {"addresses": [secure["addresses"][0].replace("127.0.0.1", HOST)]})
+    address = secure["addresses"][0].replace("127.0.0.1", HOST)
+    client.connect(addresses=[address], tls=secure["tls"], api_key=secure["api_key"])
     assert client.call()["status"] == 503
     client.driver("resolve", ips=["127.0.0.1"])
     for _ in polling("the new address is used"):
         if client.call()["status"] == 200:
             break
+
+
+def test_an_ip_that_drops_packets_leaves_time_for_the_next(client: Subject, relay: Relay) -> None:
+    relay.fault = "close"
+    # With its queue full, the listener ignores further connections.
+    with socket.create_server(("127.0.0.2", relay.server_port), backlog=0) as full:
+        with socket.create_connection(full.getsockname()):
+            client.driver("resolve", ips=["127.0.0.2", "127.0.0.1"])
+            # Node's own pause between addresses is 250 ms.
+            client.connect(addresses=[f"http://{HOST}:{relay.server_port}"], timeout_ms=240)
+            assert any(client.call("peek")["status"] == 200 for _ in range(20))
+        # Now it accepts a connection and never answers, so only starting with the other one works.
+        full.listen(128)
+        assert any(client.call("peek")["status"] == 200 for _ in range(20))
+
+
+@pytest.mark.parametrize("client", ["node"], indirect=True)
+def test_a_blocked_event_loop_is_no_failure_of_an_ip(client: Subject, relay: Relay) -> None:
+    client.driver("resolve", ips=["127.0.0.1", "127.0.0.2"], stall_ms=300)
+    assert client.connect(addresses=[f"http://{HOST}:{relay.server_port}"]).call()["status"] == 200

@@ -2,6 +2,7 @@
 
 import http from "node:http";
 import https from "node:https";
+import { getDefaultAutoSelectFamilyAttemptTimeout } from "node:net";
 import { type ConnectionOptions, createSecureContext, TLSSocket } from "node:tls";
 import { urlToHttpOptions } from "node:url";
 import { Host } from "./host.js";
@@ -90,7 +91,10 @@ export class Endpoint {
       const timeoutMs = Math.max(1, Math.floor(remainingMs));
       const tickMs = Math.ceil(timeoutMs / TICKS);
       const headers = { ...this.#headers, "content-length": body.length };
-      const request = http.request({ ...this.#target, path, headers, signal, lookup: this.#host.lookup(timeoutMs) });
+      // An IP address that drops packets must leave time for the next.
+      const attemptMs = Math.min(getDefaultAutoSelectFamilyAttemptTimeout(), Math.ceil(timeoutMs / 2));
+      const connecting = { lookup: this.#host.lookup(timeoutMs), autoSelectFamilyAttemptTimeout: attemptMs };
+      const request = http.request({ ...this.#target, ...connecting, path, headers, signal });
       let tickedAt = performance.now();
       const timer = setInterval(() => {
         tickedAt = performance.now();
@@ -100,6 +104,11 @@ export class Endpoint {
       }, tickMs);
       request.on("close", () => clearInterval(timer));
       request.on("error", (error: NodeJS.ErrnoException) => {
+        // Node also gives up on an IP address if the event loop was blocked. Nothing has been sent.
+        if (error instanceof AggregateError && error.errors[0]?.code === "ETIMEDOUT") {
+          const leftMs = Math.min(remainingMs, timeoutMs - attemptMs);
+          if (leftMs > 0) return resolve(this.#send(path, body, leftMs, signal));
+        }
         if (!request.reusedSocket || !(error.code === "ECONNRESET" || error.code === "EPIPE")) return reject(error);
         // The server closed this idle connection, and probably the others.
         this.closeIdle();
@@ -120,8 +129,9 @@ export class Endpoint {
       };
       // Connecting uses up part of the timeout.
       request.on("socket", (socket) => {
-        if (socket.connecting) socket.once(socket instanceof TLSSocket ? "secureConnect" : "connect", write);
-        else write();
+        if (!socket.connecting) return write();
+        socket.once("connect", () => this.#host.connected(socket));
+        socket.once(socket instanceof TLSSocket ? "secureConnect" : "connect", write);
       });
     });
   }

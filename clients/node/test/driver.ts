@@ -91,13 +91,19 @@ function connect(command: Command): Client {
   });
 }
 
+function block(ms: number): void {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+}
+
 const realLookup = dns.lookup;
 
-function resolve({ ips, stall }: Command): void {
+function resolve({ ips, stall, stall_ms }: Command): void {
   const lookup: LookupFunction = (host, options, callback) => {
     if (host !== "leasehold.test") return realLookup(host, options, callback);
     const found = ips.map((address) => ({ address, family: 4 }));
     if (!stall) setImmediate(callback, ips.length > 0 ? null : new Error("no such host"), found);
+    if (stall_ms) setImmediate(block, stall_ms);
+    stall_ms = 0;
   };
   Object.assign(dns, { lookup });
 }
@@ -240,7 +246,7 @@ async function run(command: Command): Promise<unknown> {
       return client.close();
     case "burst": {
       const statuses = Array.from({ length: command.calls }, async () => (await client.check(attributes)).status);
-      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, command.stall_ms ?? 0);
+      block(command.stall_ms ?? 0);
       return Promise.all(statuses);
     }
     case "check":

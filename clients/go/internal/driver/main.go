@@ -24,7 +24,7 @@ import (
 
 type command struct {
 	Do, Target, Domain, Rule string
-	Addresses, ALPN          []string
+	Addresses, ALPN, IPs     []string
 	Attributes               leasehold.Attributes
 	Cost                     *int
 	Calls                    int
@@ -109,6 +109,8 @@ func run(ctx context.Context, c command) any {
 	switch c.Do {
 	case "connect":
 		connect(c)
+	case "resolve":
+		resolved.Store(&c.IPs)
 	case "close":
 		client.Close()
 	case "warnings":

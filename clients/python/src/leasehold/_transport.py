@@ -6,7 +6,7 @@ import socket
 import ssl
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from time import monotonic
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -276,23 +276,34 @@ async def _ticking_timeout(seconds: float) -> AsyncIterator[Callable[[], float]]
 
 
 def _connect_tcp(host: Host, deadline: float) -> socket.socket:
-    failure = OSError(f"{host.name} has no address")
-    for target in host.resolve():
-        timeout = _remaining(deadline)
+    """Each IP address but the last gets half of what remains. One that needs more could not also answer in time."""
+    failure, targets = OSError(f"{host.name} has no address"), host.resolve()
+    for number, target in enumerate(targets, 1):
+        timeout = _remaining(deadline) / (2 if number < len(targets) else 1)
         try:
-            return socket.create_connection(target, timeout)
+            connection = socket.create_connection(target, timeout)
         except OSError as error:
             failure = error
+            continue
+        if number > 1:
+            host.prefer(target)
+        return connection
     raise failure
 
 
 async def _connect_tcp_async(host: Host, remaining: Callable[[], float]) -> Stream:
-    failure = OSError(f"{host.name} has no address")
-    for target in await host.resolve_async(remaining()):
+    """Divides the time as `_connect_tcp` does."""
+    failure, targets = OSError(f"{host.name} has no address"), await host.resolve_async(remaining())
+    for number, target in enumerate(targets, 1):
         try:
-            return await asyncio.open_connection(*target)
+            async with _ticking_timeout(remaining() / 2) if number < len(targets) else nullcontext():
+                stream = await asyncio.open_connection(*target)
         except OSError as error:
             failure = error
+            continue
+        if number > 1:
+            host.prefer(target)
+        return stream
     raise failure
 
 
