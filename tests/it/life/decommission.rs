@@ -81,6 +81,8 @@ async fn a_decommissioned_node_moves_its_replicas_under_load_and_exits() {
     let status = cluster.wait_until_ended(fourth).await;
     assert!(!status.success());
     assert!(cluster.printed(fourth).contains("was decommissioned"), "{}", cluster.printed(fourth));
+    let again = expect_success(&cluster.run_cli(0, &["decommission", &format!("n{fourth}")]));
+    assert!(again.contains("is gone already"), "{again}");
     expect_success(&cluster.run_cli(0, &["members", "forget", &format!("n{fourth}")]));
 }
 

@@ -9,7 +9,8 @@ use anyhow::anyhow;
 use clap::Subcommand;
 use leasehold_wire::proto::leasehold::v1 as pb;
 
-use super::{MemberArgs, fetch_cluster, health, print_done, set_node_state};
+use super::names::NodeNames;
+use super::{MemberArgs, fetch_cluster, health, print_done, set_node_state, show};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, plural, visible};
 use crate::remote::AdminServer;
@@ -61,6 +62,12 @@ pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Out
         let cluster = fetch_cluster(&member.server)?;
         check_successors(&cluster, &member.node)?;
         warn_of_relays(&cluster, member);
+        if find_member(&cluster, &member.node).is_some_and(|member| !member.answers) {
+            output::note(format_args!(
+                "warning: {} does not answer; if it is stopped, its next start ends the drain",
+                visible(&member.node)
+            ));
+        }
     }
     set_node_state(member, pb::Standing::Draining)?;
     if args.no_wait {
@@ -93,7 +100,7 @@ pub(super) fn still_led(cluster: &pb::ClusterResponse, member: &pb::Member) -> u
 
 /// Fails if a shard of the node has no other replica that may lead. The drain would never finish.
 pub(super) fn check_successors(cluster: &pb::ClusterResponse, node: &str) -> Result<(), Failure> {
-    let Some(own) = cluster.members.iter().find(|member| has_name_or_id(member, node)) else { return Ok(()) };
+    let Some(own) = find_member(cluster, node) else { return Ok(()) };
     let may_lead = |member: &&pb::Member| {
         member.id != own.id
             && member.answers
@@ -127,7 +134,10 @@ fn warn_of_relays(cluster: &pb::ClusterResponse, target: &MemberArgs) {
 pub(in crate::commands) fn decommission(args: &DecommissionArgs, format: Format) -> Result<Outcome, Failure> {
     let member = &args.member;
     let cluster = fetch_cluster(&member.server)?;
-    check_capacity(&cluster, member)?;
+    if find_member(&cluster, &member.node).is_some_and(|member| still_held(&cluster, member).is_none()) {
+        return Ok(print_done(format, &member.node, "is gone already: stop it and remove its data"));
+    }
+    check_capacity(&cluster, &member.node)?;
     warn_of_relays(&cluster, member);
     set_node_state(member, pb::Standing::Leaving)?;
     if args.no_wait {
@@ -136,31 +146,29 @@ pub(in crate::commands) fn decommission(args: &DecommissionArgs, format: Format)
         return Ok(print_done(format, &member.node, what));
     }
     output::note("its replicas are moving to other nodes; interrupting this command does not stop that");
-    let remaining =
-        |cluster: &pb::ClusterResponse, leaving: &pb::Member| match (leaving.standing(), leaving.replicas) {
-            (pb::Standing::Dead, 0) => None,
-            (_, 0) => Some("holds nothing any more".to_owned()),
-            (_, replicas) => {
-                let is_stuck = check_capacity(cluster, member).is_err();
-                let advice =
-                    if is_stuck { "; too few active nodes remain, see `leasehold members`" } else { "" };
-                Some(format!("holds {}{advice}", plural(to_usize(replicas), "replica")))
-            }
-        };
-    wait(member, pb::Standing::Leaving, remaining)?;
+    wait(member, pb::Standing::Leaving, still_held)?;
     Ok(print_done(format, &member.node, "is gone: its process ends by itself, its data can be removed"))
 }
 
+/// What a decommission still waits for. `None` once it is complete.
+pub(super) fn still_held(cluster: &pb::ClusterResponse, member: &pb::Member) -> Option<String> {
+    match (member.standing(), member.replicas) {
+        (pb::Standing::Dead, 0) => None,
+        (_, 0) => Some("holds nothing any more".to_owned()),
+        (_, replicas) => {
+            let stalled = show::stalled_decommission(cluster, &NodeNames::of(cluster));
+            let advice = stalled.map(|[problem, fix]| format!("; {problem}; {fix}")).unwrap_or_default();
+            Some(format!("holds {}{advice}", plural(to_usize(replicas), "replica")))
+        }
+    }
+}
+
 /// Fails unless enough active nodes remain to take over the member's replicas. Otherwise the move would never finish.
-pub(super) fn check_capacity(cluster: &pb::ClusterResponse, member: &MemberArgs) -> Result<(), Failure> {
+pub(super) fn check_capacity(cluster: &pb::ClusterResponse, node: &str) -> Result<(), Failure> {
     let others = cluster
         .members
         .iter()
-        .filter(|other| {
-            other.standing() == pb::Standing::Active
-                && other.weight > 0
-                && !has_name_or_id(other, &member.node)
-        })
+        .filter(|other| show::can_hold_replicas(other) && !has_name_or_id(other, node))
         .count();
     let needed = usize::try_from(cluster.replicas).unwrap_or(usize::MAX);
     if others >= needed {
@@ -168,7 +176,7 @@ pub(super) fn check_capacity(cluster: &pb::ClusterResponse, member: &MemberArgs)
     }
     let what = format!(
         "without {} there are {} for {} of each shard",
-        visible(&member.node),
+        visible(node),
         plural(others, "active node"),
         plural(needed, "replica")
     );
@@ -189,7 +197,7 @@ fn wait(
             Err(_) if server_is_exiting => return Ok(()),
             cluster => cluster?,
         };
-        let member = cluster.members.iter().find(|member| has_name_or_id(member, &target.node));
+        let member = find_member(&cluster, &target.node);
         // The queried node may be the one that is leaving.
         server_is_exiting = member.is_some_and(|member| {
             member.id == cluster.node && member.standing() == pb::Standing::Leaving && member.replicas == 0
@@ -213,7 +221,11 @@ fn wait(
     }
 }
 
-/// Dead nodes come last in the member list, so a search finds a live node of the same name first.
+/// Dead nodes come last in the member list, so this finds a live node of the same name first.
+pub(super) fn find_member<'a>(cluster: &'a pb::ClusterResponse, target: &str) -> Option<&'a pb::Member> {
+    cluster.members.iter().find(|member| has_name_or_id(member, target))
+}
+
 fn has_name_or_id(member: &pb::Member, target: &str) -> bool {
     member.name == target || member.id.to_string() == target
 }

@@ -184,22 +184,29 @@ fn declare_dead(args: &DeadArgs, format: Format) -> Result<Outcome, Failure> {
     } else {
         set_node_state(member, pb::Standing::Dead)?;
     }
-    let outcome = if health::lacks_quorum(&before) {
+    Ok(print_done(
+        format,
+        &member.node,
+        &format!("is declared dead: {}", rebuild_outlook(&before, &member.node)),
+    ))
+}
+
+/// What becomes of the replicas of a node that is declared dead.
+fn rebuild_outlook(cluster: &pb::ClusterResponse, node: &str) -> &'static str {
+    if health::lacks_quorum(cluster) {
         "no replica is rebuilt while a shard has no quorum; keep its data directory"
-    } else if lifecycle::check_capacity(&before, member).is_err() {
+    } else if lifecycle::find_member(cluster, node).is_some_and(|member| member.replicas == 0) {
+        "it holds no replica"
+    } else if lifecycle::check_capacity(cluster, node).is_err() {
         "its replicas are rebuilt when another node joins"
     } else {
         "its replicas are being rebuilt on other nodes"
-    };
-    Ok(print_done(format, &member.node, &format!("is declared dead: {outcome}")))
+    }
 }
 
 /// Declaring a responsive node dead is usually a mistake.
 fn check_unreachable(cluster: &pb::ClusterResponse, target: &MemberArgs) -> Result<(), Failure> {
-    let answers = |member: &pb::Member| {
-        member.answers && (member.name == target.node || member.id.to_string() == target.node)
-    };
-    if !cluster.members.iter().any(answers) {
+    if !lifecycle::find_member(cluster, &target.node).is_some_and(|member| member.answers) {
         return Ok(());
     }
     Err(Failure::error(anyhow!("{} answers: it isn't dead", output::visible(&target.node)))

@@ -87,6 +87,11 @@ fn cluster_lines(cluster: &pb::ClusterResponse) -> Vec<(&'static str, String)> {
     lines
 }
 
+/// A drained node can, because it only gives up leadership.
+pub(super) fn can_hold_replicas(member: &pb::Member) -> bool {
+    member.weight > 0 && matches!(member.standing(), pb::Standing::Active | pb::Standing::Draining)
+}
+
 /// The problem and its fix, if a decommission is stuck because too few other nodes can take the replicas.
 pub(in crate::commands) fn stalled_decommission(
     cluster: &pb::ClusterResponse,
@@ -97,10 +102,7 @@ pub(in crate::commands) fn stalled_decommission(
         .iter()
         .filter(|member| member.standing() == pb::Standing::Leaving && member.replicas > 0);
     let leaving: Vec<_> = leaving.map(|member| names.name_or_dash(member.id)).collect();
-    let can_hold_replicas = |member: &&pb::Member| {
-        member.weight > 0 && matches!(member.standing(), pb::Standing::Active | pb::Standing::Draining)
-    };
-    let active = cluster.members.iter().filter(can_hold_replicas).count();
+    let active = cluster.members.iter().filter(|member| can_hold_replicas(member)).count();
     let needed = usize::try_from(cluster.replicas).unwrap_or(usize::MAX);
     if leaving.is_empty() || active >= needed {
         return None;

@@ -263,3 +263,38 @@ fn a_drain_lasts_until_other_nodes_lead() {
         assert_eq!(still_led(&cluster), led);
     }
 }
+
+#[test]
+fn a_decommission_needs_enough_other_nodes_that_take_replicas() {
+    let mut cluster = three_nodes();
+    assert!(lifecycle::check_capacity(&cluster, "node-1").is_err());
+    cluster.members.push(member(104, "node-4", pb::Standing::Draining, true));
+    assert!(lifecycle::check_capacity(&cluster, "node-1").is_ok());
+    cluster.members[3].weight = 0;
+    assert!(lifecycle::check_capacity(&cluster, "node-1").is_err());
+}
+
+#[test]
+fn a_waiting_decommission_gives_advice_only_if_it_cannot_finish() {
+    let mut cluster = three_nodes();
+    let still_held = |cluster: &pb::ClusterResponse| lifecycle::still_held(cluster, &cluster.members[0]);
+    cluster.members[0].set_standing(pb::Standing::Leaving);
+    assert!(still_held(&cluster).unwrap().contains("that takes 3 active nodes, there are 2; add nodes"));
+    // A drained node takes replicas too.
+    cluster.members.push(member(104, "node-4", pb::Standing::Draining, true));
+    assert_eq!(still_held(&cluster).unwrap(), "holds 32 replicas");
+    cluster.members[0].replicas = 0;
+    assert_eq!(still_held(&cluster).unwrap(), "holds nothing any more");
+    cluster.members[0].set_standing(pb::Standing::Dead);
+    assert_eq!(still_held(&cluster), None);
+}
+
+#[test]
+fn only_a_dead_node_with_replicas_is_said_to_be_rebuilt() {
+    let mut cluster = three_nodes();
+    cluster.members.iter_mut().for_each(|member| member.votes = true);
+    assert_eq!(rebuild_outlook(&cluster, "node-3"), "its replicas are rebuilt when another node joins");
+    cluster.members.push(pb::Member { replicas: 0, ..member(104, "node-4", pb::Standing::Active, true) });
+    assert_eq!(rebuild_outlook(&cluster, "node-3"), "its replicas are being rebuilt on other nodes");
+    assert_eq!(rebuild_outlook(&cluster, "node-4"), "it holds no replica");
+}
