@@ -48,6 +48,8 @@ struct FileState {
     accepted: Vec<RuleFile>,
     /// The file of each domain.
     domain_files: BTreeMap<Arc<str>, PathBuf>,
+    /// The last read was valid, but its version could not be stored.
+    needs_retry: bool,
 }
 
 /// The outcome of a reload.
@@ -130,7 +132,8 @@ impl FileRules {
             versions.date(&mut first, None);
             in_force.activate_initial(in_force.with_meters(first, None));
         }
-        let state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
+        let state =
+            FileState { last_read: Some(files.clone()), accepted: files, domain_files, needs_retry: false };
         Ok(Self {
             in_force: Arc::new(in_force),
             source,
@@ -192,7 +195,10 @@ impl FileRules {
         let active = self.in_force.active();
         let existing = active.as_ref().and_then(|active| active.book.domains.get(&domain.name));
         // `written_source` is a domain's text without the overrides that were set through the API.
-        if existing.is_some_and(|existing| *existing.written_source() == *text) {
+        let is_in_force = existing.is_some_and(|existing| *existing.written_source() == *text);
+        // A file whose edit was refused would fail the next start.
+        let is_intact = |file: &RuleFile| file.path == path && state.accepted.contains(file);
+        if is_in_force && state.last_read.iter().flatten().any(is_intact) {
             return Ok(current);
         }
         let shared = self.shared_file(&state, &path, &domain.name, text)?;
@@ -260,7 +266,8 @@ impl FileRules {
         let files = replaced(self.current_files(state.last_read.as_deref())?, path, text);
         let (next, domain_files) = self.build(&files).map_err(|error| error.to_admin_error())?;
         atomic_file::write(path, text)?;
-        *state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
+        *state =
+            FileState { last_read: Some(files.clone()), accepted: files, domain_files, needs_retry: false };
         Ok(self.accept(next))
     }
 
@@ -292,7 +299,8 @@ impl FileRules {
         }
         let (next, domain_files) = self.build(&files).map_err(|error| error.to_admin_error())?;
         atomic_file::remove(&path)?;
-        *state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
+        *state =
+            FileState { last_read: Some(files.clone()), accepted: files, domain_files, needs_retry: false };
         Ok(self.accept(next))
     }
 
@@ -321,7 +329,7 @@ impl FileRules {
                 return self.refuse(LoadError::Read(error));
             }
         };
-        if state.last_read.as_ref() == Some(&files) {
+        if !std::mem::take(&mut state.needs_retry) && state.last_read.as_ref() == Some(&files) {
             return Reload::Unchanged;
         }
         state.last_read = Some(files.clone());
@@ -335,7 +343,10 @@ impl FileRules {
                 (state.accepted, state.domain_files) = (files, domain_files);
                 Reload::Accepted(self.accept(next))
             }
-            Err(error) => self.refuse(error),
+            Err(error) => {
+                state.needs_retry = matches!(error, LoadError::StoreVersion(_));
+                self.refuse(error)
+            }
         }
     }
 

@@ -119,6 +119,11 @@ fn a_change_whose_version_cannot_be_stored_fails_without_blaming_the_rules() {
     assert_eq!(rules.reload(), Reload::Refused);
     assert!(rules.in_force().status().errors[0].file.ends_with("rules-version"));
     assert_eq!((version(&rules), tokens_per_minute(&rules, "d")), (1, 5));
+
+    assert_eq!(rules.reload(), Reload::Unchanged);
+    fs::remove_dir(data.path().join(".rules-version.leasehold-tmp")).expect("removed");
+    assert_eq!(rules.reload(), Reload::Accepted(RulesVersion(2)));
+    assert_eq!(tokens_per_minute(&rules, "d"), 8);
 }
 
 #[test]
@@ -302,6 +307,17 @@ fn a_put_repairs_an_invalid_file() {
     assert_eq!(file_rules.put(&rule_yaml("d", 2), None), Ok(RulesVersion(2)));
     assert_eq!(fs::read_to_string(&path).expect("there"), rule_yaml("d", 2));
     assert_eq!(file_rules.in_force().status().errors, []);
+}
+
+#[test]
+fn a_put_of_the_rules_in_force_repairs_an_invalid_or_missing_file() {
+    let (_folder, path, file_rules) = one_file(&rule_yaml("d", 1));
+    for is_missing in [false, true] {
+        if is_missing { fs::remove_file(&path) } else { fs::write(&path, invalid_rules()) }.expect("changed");
+        assert!(file_rules.put(&rule_yaml("d", 1), None).is_ok());
+        assert_eq!(fs::read_to_string(&path).expect("there"), rule_yaml("d", 1));
+        assert_eq!(file_rules.in_force().status().errors, []);
+    }
 }
 
 #[test]
