@@ -134,10 +134,14 @@ impl Replication {
         Self { topology: Some(topology), links: vec![Link::new(regions); regions], ..Self::default() }
     }
 
-    /// What a restore into a new cluster keeps: the takeovers whose charges are in the counters, and nothing about peers.
+    /// What a restore into a new cluster keeps: the takeovers and resets that have changed the counters, and nothing about peers.
     #[must_use]
     pub fn for_new_cluster(&self) -> Self {
-        if self.takeover_history.is_empty() { Self::default() } else { self.restarted(Topology::alone(0)) }
+        if self.takeover_history.is_empty() && self.resets.is_empty() {
+            return Self::default();
+        }
+        let resets = self.resets.iter().map(|(key, resets)| (*key, resets.times_only())).collect();
+        Self { resets, ..self.restarted(Topology::alone(0)) }
     }
 
     /// Keeps only what belongs to the standing lease, and is merely stored here.

@@ -1,5 +1,6 @@
 //! The data directory that an archive is restored into.
 
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -53,16 +54,35 @@ impl RestoreDir {
         self.path.join(GROUPS_DIR)
     }
 
-    /// Stores the cluster's id and name, and removes the marker file.
+    /// Stores the cluster's id and name, gives the files to the directory's owner, and removes the marker file.
     ///
     /// # Errors
     /// When the disk fails.
     pub(crate) fn finish(self, cluster: ClusterId, name: &str) -> Result<(), MetaError> {
         self.meta.put(CLUSTER_NAME_KEY, name.as_bytes())?;
         self.meta.set_identity(Identity { cluster: cluster.0, node: self.node.0 })?;
+        // Closed first, so that it creates no further file.
+        drop(self.meta);
+        give_contents_to(&fs::metadata(&self.path)?, &self.path)?;
         fs::remove_file(self.path.join(RESTORE_MARKER_FILE))?;
         Ok(fs::File::open(&self.path)?.sync_all()?)
     }
+}
+
+/// Root may restore into the directory of a service, which could not open root's files.
+fn give_contents_to(owner: &fs::Metadata, dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let found = entry.metadata()?;
+        if entry.file_name() == "lost+found" || found.uid() != 0 || owner.uid() == 0 {
+            continue;
+        }
+        if found.is_dir() {
+            give_contents_to(owner, &entry.path())?;
+        }
+        lchown(entry.path(), Some(owner.uid()), Some(owner.gid()))?;
+    }
+    Ok(())
 }
 
 /// Ignores the lock file and `lost+found`.

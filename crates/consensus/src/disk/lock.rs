@@ -3,8 +3,9 @@
 //! Invariant: a directory has at most one [`DirLock`], across all processes. The kernel releases it when the process
 //! exits, so it never goes stale.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// The lock file. It is not removed on unlock.
@@ -40,13 +41,14 @@ pub enum LockError {
 }
 
 impl DirLock {
-    /// Locks the directory, creating it if necessary.
+    /// Locks the directory. A missing one is created for this user alone, because it will hold the key secret.
     ///
     /// # Errors
     /// If another process holds the lock, or on an I/O error.
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {
         let failed = |source| LockError::Io { path: dir.to_owned(), source };
-        fs::create_dir_all(dir).map_err(failed)?;
+        dir.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
         let path = dir.join(NAME);
         let open = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         let mut file = open.map_err(failed)?;

@@ -82,6 +82,11 @@ impl Resets {
         self.uncleared = usage_after(self.uncleared, change);
     }
 
+    /// The record without what was exchanged with peers.
+    pub(super) fn times_only(&self) -> Self {
+        Self { total: ResetTotal { units: 0, ..self.total }, ..Self::default() }
+    }
+
     /// Merges a total, and returns the units that it clears beyond those known here.
     fn merge(&mut self, other: ResetTotal) -> u64 {
         let ResetTotal { units, until, at } = self.total;

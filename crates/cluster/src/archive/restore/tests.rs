@@ -1,14 +1,15 @@
 //! Restoring archives, and the checks that run before anything is written.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
 
 use leasehold_control::{Cluster, Command, Control};
 use leasehold_limit::{
-    Algorithm, CommitMode, Consistency, Limit, RegionCopy, RetryAfter, TokenRequest, Window,
+    Algorithm, CommitMode, Consistency, Limit, Operation, RegionCopy, RetryAfter, TokenRequest, Window,
 };
 use leasehold_model::{Key, Nanos, RulesVersion, TenantId};
 use leasehold_placement::{Placement, ShardMap};
-use leasehold_shard::{Acquire, Batch, Demand, Entry, LimitSpec, Reply, Streams, Topology};
+use leasehold_shard::{Acquire, Batch, Demand, Entry, LimitSpec, Reply, Reset, Streams, Topology, hold_key};
 use tempfile::TempDir;
 
 use super::*;
@@ -60,6 +61,28 @@ fn a_restored_directory_has_a_new_cluster_id() {
     assert!(into.data.join("groups/0").is_dir() && into.data.join("groups/1").is_dir());
 }
 
+#[test]
+fn a_new_data_directory_is_private() {
+    let (_folder, archive, into) = archive_and_destination(&archive_of(&states()));
+    restored(&archive, &into).unwrap();
+    assert_eq!(fs::metadata(&into.data).unwrap().mode() & 0o777, 0o700);
+}
+
+#[test]
+fn restored_files_belong_to_the_owner_of_their_directory() {
+    let (_folder, archive, into) = archive_and_destination(&archive_of(&states()));
+    fs::create_dir(&into.data).unwrap();
+    // Only root may give a directory away. Any other user is its owner already.
+    let _ = chown(&into.data, Some(1), Some(2));
+    restored(&archive, &into).unwrap();
+    let owner = |path: &Path| fs::metadata(path).map(|found| (found.uid(), found.gid())).unwrap();
+    let mut paths = vec![into.data.clone()];
+    while let Some(path) = paths.pop() {
+        assert_eq!(owner(&path), owner(&into.data), "{path:?}");
+        paths.extend(fs::read_dir(path).into_iter().flatten().map(|entry| entry.unwrap().path()));
+    }
+}
+
 fn daily_quota() -> Limit {
     Limit::new(Algorithm::FixedWindow(Window::Epoch), 3_000, Nanos::from_secs(86_400)).unwrap()
 }
@@ -95,6 +118,38 @@ fn a_crashs_charge_starts_no_lockout_after_a_restore() {
         replies => panic!("{replies:?}"),
     };
     assert_eq!((0..10).position(is_locked_out), Some(3));
+}
+
+#[test]
+fn a_reservation_from_before_a_reset_credits_nothing_after_a_restore() {
+    use leasehold_shard::Command;
+    let (hold, second) = (1 << 16, |second| Stamp(WALL.0).after(Nanos::from_secs(second)));
+    let mut reserve = check(&daily_quota(), 700);
+    reserve.limits.push(reserve.limits[0].hold(Nanos::from_secs(3_600)));
+    let Command::Acquire(Acquire { demands, .. }) = &mut reserve.commands[0] else { panic!("a check") };
+    demands.push(Demand {
+        key: hold_key(Key::MIN, hold),
+        limit: 1,
+        ask: TokenRequest::exactly(1),
+        shadow: false,
+    });
+    let reset = Batch { commands: vec![Command::Reset(Reset { keys: vec![Key::MIN] })], ..Batch::default() };
+    let mut shard = Shard::standalone(Bounds::default());
+    for (time, batch) in (0..).zip([reserve, reset, check(&daily_quota(), 900)]) {
+        shard.apply(&batch, second(time));
+    }
+    let mut saved = Vec::new();
+    snapshot::write_shard(&shard.view(), &mut saved).unwrap();
+
+    let state = initial_shard_state(&saved, second(3)).unwrap();
+
+    let mut shard = snapshot::read_shard(&mut &*state, state.len() as u64, Bounds::default()).unwrap();
+    let mut decide = |batch| match &shard.apply(&batch, second(4))[..] {
+        [Reply::Acquired(acquired)] => acquired.decisions[0],
+        replies => panic!("{replies:?}"),
+    };
+    assert!(decide(check(&daily_quota().with_operation(Operation::Settle { hold, cost: 0 }), 700)).allowed);
+    assert_eq!(decide(check(&daily_quota(), 0)).remaining, 2_100);
 }
 
 #[test]
