@@ -97,7 +97,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if has_owners && !reservation.is_signed_by(&domain.secret) {
             return Err(bounds::invalid(
                 "reservation",
-                "it was altered, or comes from another cluster; send the id that reserve returned",
+                "it was altered, or comes from another cluster or from a node without data that has restarted since; \
+                 send the id that reserve returned",
             ));
         }
         let settle_locally = |(key, operation)| {
