@@ -131,7 +131,9 @@ impl World {
         for (listener, process) in self.listeners.iter().zip(&self.processes) {
             listener.service.set_rules(RuleBook::clone(&book), process.host().region.clone());
         }
-        self.processes.iter().for_each(|process| process.authority().rules_changed_to(&book));
+        for process in &self.processes {
+            process.authority().rules_changed_to(&book, process.host().region.as_ref());
+        }
     }
 
     pub(crate) fn domain(&self) -> Domain {

@@ -314,7 +314,7 @@ async fn follow_rules<U: Upstream>(
 
 fn activate<U: Upstream>(engine: &Engine<LeaseAuthority<U>, ActiveRules>, known: &KnownRules) {
     engine.host().activate(known);
-    engine.authority().rules_changed_to(&known.book);
+    engine.authority().rules_changed_to(&known.book, known.region.as_ref());
 }
 
 /// The rule set that the client currently applies.

@@ -292,21 +292,19 @@ impl<U: Upstream> Holder<U> {
         self.shared.notify(notice)
     }
 
-    /// Clears cached denials and returns all leases. A key does not identify its rule, so only the
-    /// next check knows its new limit.
-    pub(crate) fn rules_changed(&self) {
+    /// Clears all cached denials, and returns the leases of the keys that `keep` rejects. A key does not identify its rule, so
+    /// only the next check knows its new limit.
+    pub(crate) fn review_limits(&self, keep: impl Fn(Key, &mut LeasePolicy) -> bool) {
         let now = self.now();
         for stripe in 0..STRIPES {
-            self.shared.with_stripe(stripe, now, |state| {
-                state.wallet.handle_rules_changed(|_, _| None, now);
-            });
+            self.shared.with_stripe(stripe, now, |state| state.wallet.review_limits(&keep, now));
         }
     }
 
-    /// As [`Self::rules_changed`], for one key.
-    pub(crate) fn limit_outdated(&self, key: Key) {
+    /// As [`Self::review_limits`], for one key.
+    pub(crate) fn review_limit(&self, key: Key, keep: impl FnOnce(&mut LeasePolicy) -> bool) {
         let now = self.now();
-        self.shared.with_stripe_of(key, now, |state| state.wallet.handle_limit_outdated(key, now));
+        self.shared.with_stripe_of(key, now, |state| state.wallet.review_limit(key, keep, now));
     }
 
     /// Returns all leases and takes no new ones. The result says whether that finished by `deadline`.

@@ -238,8 +238,7 @@ impl SharedState {
         let (version, domains) = (book.version, book.domains.len());
         let next = Arc::new(ActiveRules { book, meters, region });
         let old = host.rules.activate(Arc::clone(&next));
-        // Leases and cached denials do not apply under the new rules.
-        self.authority.rules_changed_to(&next.book);
+        self.authority.rules_changed_to(&next.book, next.region.as_ref());
         if let Some(old) = old.or_else(|| host.last_known()) {
             self.metrics.forget_rules_missing_from(&old.book, &next.book);
         }

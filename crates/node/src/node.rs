@@ -495,7 +495,8 @@ async fn tell_leases_of_rules(
         if let Some(active) = rules.active() {
             // It visits every leased key. A panic has been logged.
             let leases = Arc::clone(&leases);
-            drop(leasehold_task::spawn_blocking(move || leases.rules_changed_to(&active.book)).await);
+            let review = move || leases.rules_changed_to(&active.book, active.region.as_ref());
+            drop(leasehold_task::spawn_blocking(review).await);
         }
     }
 }

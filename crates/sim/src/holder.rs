@@ -233,7 +233,7 @@ impl Holder {
     }
 
     pub(crate) fn rules_changed(&mut self, now: BootTime) {
-        self.wallet.handle_rules_changed(|_, _| None, now);
+        self.wallet.review_limits(|_, _| false, now);
     }
 
     /// The connection was lost, so every in-flight request must be resent.

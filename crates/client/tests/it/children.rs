@@ -126,7 +126,7 @@ async fn a_child_with_replaced_rules_does_not_bring_back_their_limit() {
     let world = World::new("  - { name: some, per: [user], limit: 1000/s }", faults);
     let (broker, outdated) = (broker(&world), ask(&world, 2, 1, (1, 2), Vec::new()));
     world.change_rules(2, "  - { name: some, per: [user], limit: 10/h }");
-    broker.rules_changed_to(&world.book());
+    broker.rules_changed_to(&world.book(), None);
     sub_lease(&broker, outdated).await.expect("lent");
 
     let admitted = admitted_of_200(&world, &broker, async |_| {}).await;
@@ -139,7 +139,7 @@ async fn a_child_that_stays_on_old_rules_leaves_the_broker_its_lease() {
     let world = World::new(limit, Faults { delay: Duration::from_millis(5), ..Faults::default() });
     let (broker, outdated) = (broker(&world), ask(&world, 2, 0, (1, 1), Vec::new()));
     world.change_rules(2, limit);
-    broker.rules_changed_to(&world.book());
+    broker.rules_changed_to(&world.book(), None);
     let child_asks = async |seq| {
         let again = UpstreamRequest { id: RequestId { seq, ..outdated.id }, ..outdated.clone() };
         sub_lease(&broker, again).await.expect("lent");

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use leasehold_limit::check::Source;
+
 use crate::owner::Faults;
-use crate::support::{World, allowed};
+use crate::support::{World, allowed, check, sources};
 
 #[tokio::test(start_paused = true)]
 async fn a_refusal_is_forgotten_when_rules_change() {
@@ -56,6 +58,86 @@ async fn an_admission_that_is_in_flight_does_not_bring_back_the_old_limit() {
         }
         assert!(admitted <= 10, "{admitted} after {checks_before} checks");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hit_that_is_in_flight_does_not_bring_back_the_old_limit_of_a_ratelimit_file() {
+    let file =
+        |n| format!("descriptors: [{{ key: user, rate_limit: {{ unit: second, requests_per_unit: {n} }} }}]");
+    for checks_before in 1..12 {
+        let faults = Faults { near: true, delay: Duration::from_millis(2), ..Faults::default() };
+        let world = World::new(&file(100_000), faults);
+        let (client, pause) = (world.client(1), Duration::from_millis(1));
+        for _ in 0..checks_before {
+            assert!(allowed(&client, "a").await);
+        }
+        let lower = async {
+            tokio::time::sleep(pause).await;
+            world.change_rules(2, &file(200));
+        };
+        tokio::join!(allowed(&client, "a"), lower);
+        let (end, mut admitted) = (tokio::time::Instant::now() + Duration::from_secs(2), 0);
+        while tokio::time::Instant::now() < end {
+            tokio::time::sleep(pause).await;
+            admitted += u32::from(allowed(&client, "a").await);
+        }
+        assert!(admitted <= 3 * 200, "{admitted} after {checks_before} checks");
+    }
+}
+
+/// `limits` with an override of the rule `some` for this user, as the API stores it.
+fn with_override(limits: &str, user: &str) -> String {
+    format!("{limits}\n#leasehold:overrides:1\n# some 10/h - - user={user}\n")
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_override_returns_only_the_leases_of_its_counter() {
+    let alone = "  - { name: some, per: [user], limit: 10000/s }";
+    // Each check then waits for its owner, so that one is in flight at every change.
+    let beside_exact = format!("{alone}\n  - {{ name: exact, limit: 1000/s, lease: never }}");
+    for limits in [alone, &beside_exact] {
+        let faults = Faults { near: true, delay: Duration::from_millis(2), ..Faults::default() };
+        let world = World::new(limits, faults);
+        let (client, pause) = (world.client(1), Duration::from_millis(5));
+        let check_during = async |version, user: &str| {
+            let change = async {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                world.change_rules(version, &with_override(limits, user));
+            };
+            let answer = tokio::join!(check(&client, "a"), change).0;
+            tokio::time::sleep(pause).await;
+            answer
+        };
+        for _ in 0..200 {
+            assert!(allowed(&client, "a").await);
+            tokio::time::sleep(pause).await;
+        }
+        for version in 2..100 {
+            let answer = check_during(version, &format!("other-{version}")).await;
+            assert_eq!(sources(&answer)[0], Source::Lease, "version {version} of {limits}");
+        }
+        check_during(100, "a").await;
+        let mut admitted = 0;
+        for _ in 0..200 {
+            admitted += u32::from(allowed(&client, "a").await);
+            tokio::time::sleep(pause).await;
+        }
+        assert!(admitted <= 10, "{admitted} under {limits}");
+    }
+}
+
+/// The owner may have refused under an override that this client never saw.
+#[tokio::test(start_paused = true)]
+async fn no_cached_denial_outlasts_a_change_of_other_counters() {
+    let limits = "  - { name: some, per: [user], limit: 1/h }";
+    let world = World::new(limits, Faults { near: true, ..Faults::default() });
+    let client = world.client(1);
+    for source in [Source::Owner, Source::Owner, Source::DenyCache] {
+        assert_eq!(sources(&check(&client, "a").await), [source]);
+    }
+    world.change_rules(3, &with_override(limits, "b"));
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    assert_eq!(sources(&check(&client, "a").await), [Source::Owner]);
 }
 
 #[tokio::test(start_paused = true)]

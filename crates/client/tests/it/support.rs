@@ -77,7 +77,8 @@ impl World {
 }
 
 fn rules(version: u64, limits: &str) -> Arc<KnownRules> {
-    let text = format!("domain: api\nlimits:\n{limits}");
+    let field = if limits.starts_with("descriptors:") { "" } else { "limits:\n" };
+    let text = format!("domain: api\n{field}{limits}");
     Arc::new(KnownRules::of(RulesVersion(version), SECRET, [text]).expect("valid rules"))
 }
 

@@ -6,6 +6,7 @@
 //! (finds candidate rules) → `packed` (their compact copies) → `matching`.
 
 mod book;
+mod changed;
 mod comparison;
 mod conditions;
 mod documents;
@@ -39,6 +40,7 @@ use std::sync::Arc;
 use leasehold_model::{Key, TenantId};
 
 pub use self::book::{Matched, RuleBook};
+pub use self::changed::ChangedCounters;
 pub use self::documents::{documents, join_documents, merge_ratelimit, parse_all, unsupported_at};
 pub use self::error::RuleError;
 pub use self::escrow::{EDGES_DEFAULT, EDGES_MAX, Escrow, LOCAL_SHARE_PPM_DEFAULT, LOCAL_SHARE_PPM_MAX};

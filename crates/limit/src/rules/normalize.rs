@@ -90,8 +90,12 @@ impl Normalizers {
 
     /// Whether an attribute holds addresses, by its steps or its name.
     pub(super) fn is_address(&self, name: &str) -> bool {
-        self.steps(name).ip.is_some()
+        self.has_ip_step(name)
             || ["ip", "addr", "address"].into_iter().any(|word| path::ends_with_word(name, word))
+    }
+
+    pub(super) fn has_ip_step(&self, name: &str) -> bool {
+        self.steps(name).ip.is_some()
     }
 
     pub(super) fn steps(&self, name: &str) -> NormalizeSteps {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use leasehold_model::hash::PrehashedMap;
 use leasehold_model::{Key, RulesVersion, Stamp};
 
+use super::changed::override_table;
 use super::overrides::NetworkChanges;
 use super::pattern::value_as_network;
 use super::{Domain, Matched, Rule, RuleBook};
@@ -130,8 +131,7 @@ impl ChangeTimes {
             (Arc::clone(&rule.name), times)
         };
         let mut by_counter = known.map(|known| known.by_counter.clone()).unwrap_or_default();
-        let [old_table, table] =
-            [old, new].map(|domain| domain.rules.iter().find_map(|rule| rule.options.overrides.as_ref()));
+        let [old_table, table] = [old, new].map(override_table);
         for (one, other) in [(old_table, table), (table, old_table)] {
             let changed = one.into_iter().flat_map(|one| one.exact_keys_that_differ_in(other));
             by_counter.extend(changed.take(CHANGED_OVERRIDES_MAX + 1).map(|key| (key, (since, version))));

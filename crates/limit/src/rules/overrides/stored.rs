@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use ipnet::IpNet;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::rules::error::{did_you_mean, quoted};
@@ -86,6 +87,22 @@ impl StoredOverride {
 
     fn rule_in<'d>(&self, domain: &'d Domain) -> Option<&'d Rule> {
         domain.rule(&self.rule).map(|rule| &**rule)
+    }
+
+    /// Whether it may apply to more than its own counter. A network or IPv6 address does to those inside or around it, and an
+    /// IPv4 address to its other spellings, unless they are normalized.
+    pub(in crate::rules) fn reaches_other_counters(&self, domain: &Domain) -> bool {
+        let Some(rule) = self.rule_in(domain) else { return false };
+        let normalizers = &rule.options.normalizers;
+        let Some(values) = self.values(&rule.per, normalizers) else { return false };
+        let counted = normalizers.counted_as(rule.predicates(), &rule.per, &values);
+        rule.per.iter().zip(&counted).any(|(Dimension { attribute, .. }, value)| {
+            let is_one_counter = |network: IpNet| {
+                matches!(network, IpNet::V4(v4) if v4.prefix_len() == 32)
+                    && normalizers.has_ip_step(attribute)
+            };
+            value_as_network(value).is_some_and(|network| !is_one_counter(network))
+        })
     }
 
     /// A test of whether another override is for its counter, in any spelling.
