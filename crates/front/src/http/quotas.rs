@@ -35,7 +35,7 @@ pub(super) async fn reserve<D: Decider>(State(api): ApiState<D>, request: Reques
             reservation: reservation.as_ref(),
             ..DecisionBody::new(&answer, check.is_peek())
         };
-        Ok(answer::respond(&body, &api.config))
+        Ok(api.with_readiness(&answer, answer::respond(&body, &api.config)))
     };
     with_correlation_id(&parts.headers, work).await
 }

@@ -14,6 +14,8 @@ use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use leasehold_decide::CheckOptions;
+use leasehold_limit::check::Answer;
+use leasehold_wire::lease::NOT_READY_HEADER;
 use serde::Serialize;
 use tracing::Instrument;
 
@@ -46,6 +48,14 @@ impl<D: Decider> JsonApi<D> {
     /// Answers a `POST` to [`Self::CHECK_PATH`].
     pub(crate) async fn check(&self, parts: &Parts, body: impl body::Body) -> Response {
         with_correlation_id(&parts.headers, pin!(decide(self, Mode::Check, parts, body))).await
+    }
+
+    /// Tells a caller that got a failure mode's answer whether another server may do better.
+    pub(super) fn with_readiness(&self, answer: &Answer, mut response: Response) -> Response {
+        if answer.degraded && self.decider.readiness() != Readiness::Ready {
+            response.headers_mut().insert(NOT_READY_HEADER, HeaderValue::from_static("true"));
+        }
+        response
     }
 }
 
@@ -134,7 +144,7 @@ async fn decide<D: Decider>(
                 check.set_request_id(key)?;
             }
             let decided = Decided::of(api, &parts.extensions, &check, check.options(budget)).await?;
-            Ok(answer::respond(&decided.body(), &api.config))
+            Ok(api.with_readiness(&decided.answer, answer::respond(&decided.body(), &api.config)))
         }
         Body::Batch(_) if key.is_some() => Err(Problem::field(
             "Idempotency-Key",
@@ -179,7 +189,7 @@ async fn item<D: Decider>(
 
 /// The answer to one check, with the flags that its response body needs.
 struct Decided {
-    answer: leasehold_limit::check::Answer,
+    answer: Answer,
     is_peek: bool,
     unknown_domain: bool,
 }

@@ -38,14 +38,15 @@ async fn record<D: Decider>(api: &JsonApi<D>, usage: Usage, request: Request) ->
         let may_reset = api.config.reset && may_reset(&parts.extensions);
         let options = check.options(budget).recording(usage, rule.as_deref()).may_reset(may_reset);
         let answer = api.decider.check_with(&request, options).await?;
-        Ok(json_object(|map| {
+        let response = json_object(|map| {
             answer::write_matched_rules(map, &answer);
             map.member("degraded", &answer.degraded);
             map.member("rules_version", &answer.rules_version.0);
             if is_unknown_domain(&*api.decider, request.domain, &answer) {
                 map.member("unknown_domain", &true);
             }
-        }))
+        });
+        Ok(api.with_readiness(&answer, response))
     };
     with_correlation_id(&parts.headers, work).await
 }

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use leasehold_front::http::{HttpConfig, RateLimitFields, XRateLimit};
+use leasehold_front::Readiness;
+use leasehold_front::http::{HttpConfig, RateLimitFields, XRateLimit, client_routes};
 use leasehold_limit::RetryAfter;
 use leasehold_limit::check::{Answer, Outcome, Verdict};
 use leasehold_model::RulesVersion;
 use serde_json::json;
 
-use crate::double::{BODY, Reply, SECOND, allowed, answer, ask, check, descriptor, refused, retry};
+use crate::double::{
+    BODY, Double, Reply, SECOND, allowed, answer, ask, check, descriptor, json_request, refused, retry, send,
+};
 
 const PEEK: &str = r#"{"domain":"api","attributes":{"path":"/x"},"cost":0}"#;
 
@@ -169,6 +172,21 @@ async fn declared_fail_closed_is_503_with_retry_after() {
     assert_eq!(body["type"], "https://iana.org/assignments/http-problem-types#temporary-reduced-capacity");
     assert_eq!((&body["status"], &body["verdict"]), (&json!(503), &json!("unavailable")));
     assert_eq!(body["violated-policies"], json!(["closed"]));
+}
+
+#[tokio::test]
+async fn a_degraded_answer_says_if_its_server_is_not_ready() {
+    let cut_off = Readiness::NotReady("cut off".to_owned());
+    for (readiness, outcome, expected) in [
+        (cut_off.clone(), Outcome::Unavailable, Some("true")),
+        (cut_off, allowed(4, 60 * SECOND, 0), None),
+        (Readiness::Ready, Outcome::Unavailable, None),
+    ] {
+        let decide = Double::new(move |_| Ok(answer(Verdict::Allowed, &[("login", outcome)])));
+        let router = client_routes(Arc::new(Double { readiness, ..decide }), HttpConfig::default());
+        let reply = send(&router, json_request("/v1/check", BODY)).await;
+        assert_eq!((reply.status, reply.header("leasehold-not-ready")), (StatusCode::OK, expected));
+    }
 }
 
 #[tokio::test]
