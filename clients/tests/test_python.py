@@ -4,6 +4,7 @@ import asyncio
 import re
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -221,3 +222,29 @@ def test_a_lookup_does_not_wait_for_the_applications_threads(node: str) -> None:
             done.set()
 
     asyncio.run(check())
+
+
+def status_of_a_check(client: Client | AsyncClient) -> int:
+    if isinstance(client, AsyncClient):
+        return asyncio.run(client.check({"user": uuid4().hex})).status
+    with client:
+        return client.check({"user": uuid4().hex}).status
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_a_tls_context_without_http2_is_left_unchanged(kind: Any, secure: dict[str, Any]) -> None:
+    address, context = secure["addresses"][0], ssl.create_default_context(cafile=secure["tls"]["ca"])
+    assert status_of_a_check(kind(**options(address, "basic"), tls=context, api_key=secure["api_key"])) == 200
+    # A server of another protocol may refuse a handshake that offers only HTTP/1.1.
+    plain = socket.create_connection(("127.0.0.1", int(address.rpartition(":")[2])))
+    with context.wrap_socket(plain, server_hostname="127.0.0.1") as connection:
+        assert connection.selected_alpn_protocol() is None
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_a_tls_context_may_start_to_offer_http2(kind: Any, secure: dict[str, Any]) -> None:
+    context = ssl.create_default_context(cafile=secure["tls"]["ca"])
+    client = kind(**options(secure["addresses"][0], "basic"), tls=context, api_key=secure["api_key"])
+    # As httpx does before each of its connections.
+    context.set_alpn_protocols(["http/1.1", "h2"])
+    assert status_of_a_check(client) == 200

@@ -47,9 +47,6 @@ class Endpoint:
         self.address = address
         self.host = Host(url.hostname or "localhost", port)
         self.tls = (tls or ssl.create_default_context()) if url.scheme == "https" else None
-        if self.tls:
-            # The caller's context may offer HTTP/2, and a context cannot be copied.
-            self.tls.set_alpn_protocols(["http/1.1"])
         self.headers = [("host", url.netloc or "localhost"), ("content-type", "application/json")]
         if api_key:
             self.headers.append(("x-leasehold-key", api_key))
@@ -143,6 +140,10 @@ class Pool:
             if to.tls:
                 connection.settimeout(_remaining(deadline))
                 connection = to.tls.wrap_socket(connection, server_hostname=to.host.name)
+                if connection.selected_alpn_protocol() == "h2":
+                    connection.close()
+                    _stop_offering_http2(to.tls)
+                    return self._connect(deadline)
             cleanup.pop_all()
         return connection
 
@@ -225,6 +226,10 @@ class AsyncPool:
         reader, writer = await _connect_tcp_async(to.host, remaining)
         if to.tls:
             await writer.start_tls(to.tls, server_hostname=to.host.name)
+            if writer.get_extra_info("ssl_object").selected_alpn_protocol() == "h2":
+                writer.transport.abort()
+                _stop_offering_http2(to.tls)
+                return await self._connect(remaining)
         return reader, writer
 
     @staticmethod
@@ -242,6 +247,11 @@ class AsyncPool:
                 cleanup.pop_all()
                 idle.append(stream)
         return response
+
+
+def _stop_offering_http2(context: ssl.SSLContext) -> None:
+    """A last resort, because the caller may share the context, and it can be neither copied nor restored."""
+    context.set_alpn_protocols(["http/1.1"])
 
 
 def _close_idle(idle: list[Stream]) -> None:
