@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// An address that failed is tried last for this long. Then one call probes it.
+	// An address that failed, or whose server is not ready, comes after the others for this long. Then one call probes it.
 	avoidFor = 5 * time.Second
 	// Each kind of warning is logged at most once in this time.
 	warningInterval = 10 * time.Second
@@ -307,7 +307,11 @@ func (c *Client) sendWithin(ctx context.Context, operation string, request call,
 		r, err := e.post(ctx, operation, body, timeout)
 		switch {
 		case err == nil:
-			c.avoid(e, time.Time{})
+			isReady := r.header.Get("leasehold-not-ready") == ""
+			c.answered(e, isReady)
+			if !isReady {
+				c.warn("server not ready", e.address)
+			}
 			if len(failures) > 0 {
 				c.warn("failed over", strings.Join(failures, "; "))
 			}
@@ -336,14 +340,31 @@ func (c *Client) preferred() []*endpoint {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
+	notReady := func(e *endpoint) int {
+		if e.notReadyUntil.After(now) {
+			return 1
+		}
+		return 0
+	}
 	endpoints := slices.SortedStableFunc(slices.Values(c.endpoints), func(a, b *endpoint) int {
-		return cmp.Compare(max(a.avoidUntil.Sub(now), 0), max(b.avoidUntil.Sub(now), 0))
+		return cmp.Or(cmp.Compare(max(a.avoidUntil.Sub(now), 0), max(b.avoidUntil.Sub(now), 0)), notReady(a)-notReady(b))
 	})
-	if first := endpoints[0]; !first.avoidUntil.IsZero() && !first.avoidUntil.After(now) {
-		// This call is the probe, so the others stay away.
-		first.avoidUntil = now.Add(avoidFor)
+	// If this call is a probe, the others stay away.
+	for _, until := range []*time.Time{&endpoints[0].avoidUntil, &endpoints[0].notReadyUntil} {
+		if !until.IsZero() && !until.After(now) {
+			*until = now.Add(avoidFor)
+		}
 	}
 	return endpoints
+}
+
+func (c *Client) answered(e *endpoint, isReady bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e.avoidUntil, e.notReadyUntil = time.Time{}, time.Time{}
+	if !isReady {
+		e.notReadyUntil = time.Now().Add(avoidFor)
+	}
 }
 
 func (c *Client) avoid(e *endpoint, until time.Time) {

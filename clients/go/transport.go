@@ -30,6 +30,7 @@ type endpoint struct {
 	permits                 chan struct{}
 	answeredAt              atomic.Pointer[time.Time]
 	avoidUntil              time.Time // zero if the address has answered since it failed; guarded by Client.mu
+	notReadyUntil           time.Time // zero unless its last answer said that it is not ready; guarded by Client.mu
 }
 
 func newEndpoint(address string, config Config) (*endpoint, error) {

@@ -238,6 +238,8 @@ class Relay(ThreadingHTTPServer):
         """This many reservations are charged, but answered as if a failure mode had refused them."""
         self.degraded = False
         """Replies are marked as if a failure mode had decided another rule."""
+        self.is_ready = True
+        """If not, replies have the header that a cut-off node adds to a degraded answer."""
         self.pause = threading.Lock()
         """Calls wait while a case holds it."""
         self.tls: ssl.SSLContext | None = None
@@ -292,6 +294,8 @@ class _RelayHandler(BaseHTTPRequestHandler):
             response.status, content = 503, json.dumps(json.loads(content) | refusal).encode()
         if self.server.degraded:
             content = json.dumps(json.loads(content) | {"degraded": True}).encode()
+        if not self.server.is_ready:
+            response.headers["leasehold-not-ready"] = "true"
         response.headers.replace_header("content-length", str(len(content)))
         if fault != "lose reply":
             self.send_response_only(response.status)

@@ -14,7 +14,10 @@ def test_tls_settings_that_offer_http2_still_work(client: Subject, secure: dict[
     assert client.connect(**secure, alpn=["h2", "http/1.1"]).call()["remaining"] == [2]
 
 
-def test_one_call_probes_an_address_that_failed(drivers: dict[str, Driver], relay: Relay, node: str) -> None:
+@pytest.mark.parametrize(("fault", "is_ready"), [("overload", True), ("", False)])
+def test_one_call_probes_an_address_that_failed_or_was_not_ready(
+    drivers: dict[str, Driver], relay: Relay, node: str, fault: str, is_ready: bool
+) -> None:
     # The languages share one wait. Both Python clients choose addresses with the same code.
     clients = [Subject(driver, language, node) for language, driver in drivers.items()]
 
@@ -22,11 +25,11 @@ def test_one_call_probes_an_address_that_failed(drivers: dict[str, Driver], rela
         return [sum(call.attributes["user"] == client.user for call in at.calls) for client in clients]
 
     with Relay(node) as second, ThreadPoolExecutor(len(clients)) as threads:
-        relay.fault = "overload"
+        relay.fault, relay.is_ready = fault, is_ready
         for client in clients:
             client.connect(addresses=[relay.address, second.address]).call("peek")
         time.sleep(5.1)
-        relay.fault, relay.calls, second.calls = "", [], []
+        relay.fault, relay.is_ready, relay.calls, second.calls = "", True, [], []
         with relay.pause:
             bursts = [threads.submit(client.call, "burst", calls=5) for client in clients]
             for _ in polling("every call has chosen an address"):
@@ -38,6 +41,27 @@ def test_one_call_probes_an_address_that_failed(drivers: dict[str, Driver], rela
     for client in clients:
         client.call()
     assert arrivals(relay) == [2, 2, 2]
+
+
+def test_a_server_that_is_not_ready_comes_after_ready_ones_and_before_failed_ones(
+    client: Subject, relay: Relay, node: str
+) -> None:
+    with Relay(node) as second:
+
+        def arrivals_after(peeks: int) -> list[int]:
+            relay.calls, second.calls = [], []
+            for _ in range(peeks):
+                assert client.call("peek")["remaining"] == [3]
+            return [len(relay.calls), len(second.calls)]
+
+        client.connect(addresses=[relay.address, second.address])
+        relay.is_ready = False
+        assert arrivals_after(3) == [1, 2]
+        second.is_ready = False
+        assert arrivals_after(3) == [2, 1]
+        relay.fault = "overload"
+        assert arrivals_after(3) == [1, 3]
+        second.shutdown()
 
 
 def fill_pool(client: Subject, relay: Relay) -> set[int]:

@@ -28,7 +28,7 @@ import { checkOptions, list, TIMER_MS_MAX } from "./options.js";
 import { AdmittedIds, attemptId, jitterOf, needsNewId } from "./request-ids.js";
 import { Endpoint } from "./transport.js";
 
-/** An address that failed is tried last for this long. Then one call probes it. */
+/** An address that failed, or whose server is not ready, comes after the others for this long. Then one call probes it. */
 const AVOID_MS = 5000;
 /** Each kind of warning is logged at most once in this time. */
 const WARNING_INTERVAL_MS = 10_000;
@@ -353,14 +353,24 @@ export class Client {
     return this.#send(operation, { domain: this.#options.domain, ...call }, signal);
   }
 
+  #preferred(): Endpoint[] {
+    const now = performance.now();
+    const endpoints = this.#endpoints.toSorted(
+      (a, b) =>
+        Math.max(a.avoidUntil, now) - Math.max(b.avoidUntil, now) ||
+        Number(a.notReadyUntil > now) - Number(b.notReadyUntil > now),
+    );
+    const [first] = endpoints;
+    // If this call is a probe, the others stay away.
+    if (first?.avoidUntil && first.avoidUntil <= now) first.avoidUntil = now + AVOID_MS;
+    if (first?.notReadyUntil && first.notReadyUntil <= now) first.notReadyUntil = now + AVOID_MS;
+    return endpoints;
+  }
+
   async #send(operation: string, call: Call, signal?: AbortSignal, withinMs = Infinity): Promise<Reply> {
     const body = encode(call);
-    const now = performance.now();
     let remainingMs = Math.min(this.#timeoutMs, withinMs);
-    const endpoints = this.#endpoints.toSorted((a, b) => Math.max(a.avoidUntil, now) - Math.max(b.avoidUntil, now));
-    const [first] = endpoints;
-    // This call is the probe, so the others stay away.
-    if (first?.avoidUntil && first.avoidUntil <= now) first.avoidUntil = now + AVOID_MS;
+    const endpoints = this.#preferred();
     const failures: string[] = [];
     for (const endpoint of endpoints) {
       // An address that hangs must leave time for the next.
@@ -370,6 +380,9 @@ export class Client {
         const reply = decode(operation, await endpoint.post(`/v1/${operation}`, body, timeoutMs, signal));
         endpoint.avoidUntil = 0;
         endpoint.unansweredSince = undefined;
+        const isReady = !("leasehold-not-ready" in reply.headers);
+        endpoint.notReadyUntil = isReady ? 0 : performance.now() + AVOID_MS;
+        if (!isReady) this.warn("server not ready", endpoint.address);
         if (failures.length > 0) this.warn("failed over", failures.join("; "));
         if (reply.body.unknown_domain) this.warn("nothing is limited", `the domain "${call.domain}" has no rules`);
         return reply;

@@ -25,6 +25,7 @@ export interface Response {
 
 export class Endpoint {
   avoidUntil = 0;
+  notReadyUntil = 0;
   /** The start of the first attempt that a caller abandoned after the last answer. */
   unansweredSince?: number;
   #answeredAt = 0;

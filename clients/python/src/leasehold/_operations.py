@@ -36,7 +36,7 @@ from ._transport import Endpoint
 
 # A socket takes its timeout as 32 bits of milliseconds.
 TIMEOUT_SECONDS_MAX = 2_147_483
-# An address that failed is tried last for this long. Then one call probes it.
+# An address that failed, or whose server is not ready, comes after the others for this long. Then one call probes it.
 AVOID_SECONDS = 5
 # Each kind of warning is logged at most once in this time.
 WARNING_INTERVAL_SECONDS = 10
@@ -368,14 +368,21 @@ class BaseClient(ABC):
     def _send(self, operation: str, **fields: object) -> Steps[Reply]:
         return self._send_body(operation, encode(fields))
 
+    def _preferred(self) -> list[Endpoint]:
+        now = time.monotonic()
+        endpoints = sorted(self._endpoints, key=lambda one: (max(one.avoid_until, now), one.not_ready_until > now))
+        first = endpoints[0]
+        # If this call is a probe, the others stay away.
+        if 0 < first.avoid_until <= now:
+            first.avoid_until = now + AVOID_SECONDS
+        if 0 < first.not_ready_until <= now:
+            first.not_ready_until = now + AVOID_SECONDS
+        return endpoints
+
     def _send_body(
         self, operation: str, body: bytes, *, timeout: float | None = None, cancel_if_abandoned: bool = False
     ) -> Steps[Reply]:
-        now, remaining = time.monotonic(), timeout or self._timeout
-        endpoints = sorted(self._endpoints, key=lambda endpoint: max(endpoint.avoid_until, now))
-        if 0 < endpoints[0].avoid_until <= now:
-            # This call is the probe, so the others stay away.
-            endpoints[0].avoid_until = now + AVOID_SECONDS
+        endpoints, remaining = self._preferred(), timeout or self._timeout
         failures = []
         for endpoint in endpoints:
             # An address that hangs must leave time for the next.
@@ -399,6 +406,10 @@ class BaseClient(ABC):
                     endpoint.avoid_until = time.monotonic() + AVOID_SECONDS
                 raise
             endpoint.avoid_until, endpoint.unanswered_since = 0, None
+            is_ready = "leasehold-not-ready" not in headers
+            endpoint.not_ready_until = 0 if is_ready else time.monotonic() + AVOID_SECONDS
+            if not is_ready:
+                self._warn("server not ready", endpoint.address)
             if failures:
                 self._warn("failed over", "; ".join(failures))
             if reply.body.get("unknown_domain"):

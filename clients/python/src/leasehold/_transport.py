@@ -51,6 +51,7 @@ class Endpoint:
         if api_key:
             self.headers.append(("x-leasehold-key", api_key))
         self.avoid_until = 0.0
+        self.not_ready_until = 0.0
         self.unanswered_since: float | None = None
         """The start of the first attempt that a caller abandoned after the last answer."""
 
