@@ -57,6 +57,18 @@ fn with_data_used_quota_survives_a_crash_and_rule_files_still_apply() {
 }
 
 #[test]
+fn applying_rules_warns_of_a_refused_file_that_would_fail_the_next_start() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::create_dir(folder.path().join("rules")).unwrap();
+    let same = rules(&folder, "rules/api.yaml", 1);
+    let (node, _) = start(&folder, &["node"], "rules: rules");
+    assert!(!operate(&node.admin, &["rules", "apply", &same]).1.contains("warning"));
+    file(&folder, "rules/other.yaml", "domain: other\nlimits: 3");
+    let (code, said) = operate(&node.admin, &["rules", "apply", &same]);
+    assert!(code == 0 && said.contains("warning: the server has refused"), "{said}");
+}
+
+#[test]
 fn applying_shard_with_warns_of_the_usage_that_undoing_it_restores() {
     let folder = tempfile::tempdir().unwrap();
     let [apart, together] =

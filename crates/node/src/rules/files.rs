@@ -52,6 +52,14 @@ struct FileState {
     needs_retry: bool,
 }
 
+impl FileState {
+    /// Whether the file has several documents and is not in force, so that their domains are unknown.
+    fn has_refused_documents(&self, path: &Path) -> bool {
+        let on_disk = self.last_read.iter().flatten().find(|file| file.path == path);
+        on_disk.is_some_and(|file| !self.accepted.contains(file) && documents(&file.text).len() > 1)
+    }
+}
+
 /// The outcome of a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reload {
@@ -195,14 +203,24 @@ impl FileRules {
         let active = self.in_force.active();
         let existing = active.as_ref().and_then(|active| active.book.domains.get(&domain.name));
         // `written_source` is a domain's text without the overrides that were set through the API.
-        let is_in_force = existing.is_some_and(|existing| *existing.written_source() == *text);
-        // A file whose edit was refused would fail the next start.
-        let is_intact = |file: &RuleFile| file.path == path && state.accepted.contains(file);
-        if is_in_force && state.last_read.iter().flatten().any(is_intact) {
-            return Ok(current);
+        if existing.is_some_and(|existing| *existing.written_source() == *text) {
+            self.repair(&mut state, &RuleFile { path, text: text.to_owned() })?;
+            return Ok(self.in_force.version());
         }
         let shared = self.shared_file(&state, &path, &domain.name, text)?;
         self.write(&mut state, &path, shared.as_deref().unwrap_or(text))
+    }
+
+    /// Writes an accepted file back over a refused edit, which would fail the next start. Other documents are not overwritten.
+    fn repair(&self, state: &mut FileState, file: &RuleFile) -> Result<(), AdminError> {
+        let needs_repair = state.accepted.contains(file)
+            && self.current_files(state.last_read.as_deref()).is_ok_and(|files| !files.contains(file))
+            && !state.has_refused_documents(&file.path);
+        if needs_repair {
+            atomic_file::write(&file.path, &file.text)?;
+            self.reload_locked(state);
+        }
+        Ok(())
     }
 
     /// Stores and activates the overrides that `edit` appends to a domain's text. Blocks on the disk.
@@ -240,6 +258,15 @@ impl FileRules {
         domain: &str,
         text: &str,
     ) -> Result<Option<String>, AdminError> {
+        let edit_by_hand = || {
+            AdminError::ReadOnly(format!(
+                "{domain:?} is merged from several documents, or {} has changes that are not in force: edit the files",
+                path.display()
+            ))
+        };
+        if state.has_refused_documents(path) {
+            return Err(edit_by_hand());
+        }
         let active = self.in_force.active();
         let existing = active.as_ref().and_then(|active| active.book.domains.get(domain));
         let (Some(existing), Some(file)) = (existing, state.accepted.iter().find(|file| file.path == path))
@@ -251,13 +278,8 @@ impl FileRules {
         }
         let mut parts = documents(&file.text);
         let unedited = state.last_read.iter().flatten().any(|last_read| last_read == file);
-        let Some(part) = parts.iter_mut().find(|part| unedited && **part == existing.written_source()) else {
-            return Err(AdminError::ReadOnly(format!(
-                "{domain:?} is merged from several documents, or {} has changes that are not in force: edit the files",
-                path.display()
-            )));
-        };
-        *part = text;
+        let part = parts.iter_mut().find(|part| unedited && **part == existing.written_source());
+        *part.ok_or_else(edit_by_hand)? = text;
         Ok(Some(join_documents(parts)))
     }
 

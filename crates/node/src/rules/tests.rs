@@ -321,6 +321,30 @@ fn a_put_of_the_rules_in_force_repairs_an_invalid_or_missing_file() {
 }
 
 #[test]
+fn puts_of_the_rules_in_force_repair_several_invalid_files() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let write =
+        |name, text: &str| fs::write(folder.path().join(format!("{name}.yaml")), text).expect("written");
+    ["a", "b"].into_iter().for_each(|name| write(name, &rule_yaml(name, 1)));
+    let file_rules = load(Source::path_or_built_in(Some(folder.path())));
+    ["a", "b"].into_iter().for_each(|name| write(name, invalid_rules()));
+    for (name, invalid_files) in [("a", 1), ("b", 0)] {
+        assert_eq!(file_rules.put(&rule_yaml(name, 1), None), Ok(RulesVersion(1)));
+        assert_eq!(file_rules.in_force().status().errors.len(), invalid_files);
+    }
+}
+
+#[test]
+fn a_refused_document_beside_a_domain_is_never_overwritten() {
+    let (_folder, path, file_rules) = one_file(&rule_yaml("a", 1));
+    let edited = format!("{}---\n{}", rule_yaml("a", 1), invalid_rules());
+    fs::write(&path, &edited).expect("written");
+    assert_eq!(file_rules.put(&rule_yaml("a", 1), None), Ok(RulesVersion(1)));
+    assert!(matches!(file_rules.put(&rule_yaml("a", 2), None), Err(AdminError::ReadOnly(_))));
+    assert_eq!(fs::read_to_string(&path).expect("there"), edited);
+}
+
+#[test]
 fn a_put_to_an_unwritable_file_fails_as_read_only() {
     let (_folder, path, file_rules) = one_file(&rule_yaml("d", 1));
     let mut permissions = fs::metadata(&path).expect("there").permissions();

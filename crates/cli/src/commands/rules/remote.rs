@@ -138,6 +138,7 @@ pub(super) fn apply(args: &ApplyArgs, format: Format) -> Result<Outcome, Failure
         let domains: Vec<_> = parsed.collect();
         warn_of_round_trips(&remote, &domains).await;
         warn_of_inactive_overrides(&remote, &domains).await;
+        warn_of_refused_files(&remote).await;
         Ok(version)
     })?;
     if format == Format::Json {
@@ -164,6 +165,15 @@ async fn warn_of_round_trips(remote: &Remote, domains: &[Domain]) {
              allow for that in callers' timeouts, or set scope: region",
             names.join(", ")
         ));
+    }
+}
+
+/// Applying unchanged rules succeeds even while other files of a standalone node are invalid.
+async fn warn_of_refused_files(remote: &Remote) {
+    let request = remote.request(pb::RulesStatusRequest {});
+    let status = AdminClient::new(remote.channel.clone()).rules_status(request).await;
+    if status.is_ok_and(|status| !status.get_ref().errors.is_empty()) {
+        output::note("warning: the server has refused some of its rules; see `leasehold rules status`");
     }
 }
 
