@@ -43,7 +43,7 @@ pub use config::{ClusterConfig, FatalHandler};
 pub use error::StartError;
 pub use inspect::leases::LeaseReport;
 pub use inspect::queries::{MemberQuery, MemberReply};
-pub use inspect::removal::QuorumLoss;
+pub use inspect::removal::{QuorumLoss, was_removed_on_purpose};
 pub use inspect::report::{GroupReport, MemberReport, ReplicaReport, Report};
 pub use inspect::request_status::RequestOutcome;
 // `Load` is a node's gossiped utilization, and `Reason` says why a datagram was dropped.

@@ -82,7 +82,9 @@ async fn a_decommissioned_node_moves_its_replicas_under_load_and_exits() {
     assert!(!status.success());
     assert!(cluster.printed(fourth).contains("was decommissioned"), "{}", cluster.printed(fourth));
     let again = expect_success(&cluster.run_cli(0, &["decommission", &format!("n{fourth}")]));
-    assert!(again.contains("is gone already"), "{again}");
+    assert!(again.contains("is gone"), "{again}");
+    let refusal = expect_failure(&cluster.run_cli(0, &["drain", &format!("n{fourth}")]));
+    assert!(refusal.contains("with a new data directory") && !refusal.contains("warning"), "{refusal}");
     expect_success(&cluster.run_cli(0, &["members", "forget", &format!("n{fourth}")]));
 }
 
@@ -116,6 +118,8 @@ async fn members_dead_replaces_a_killed_node_and_refuses_a_running_one() {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     wait_for_placement(&cluster, 3, 3).await;
+    let refusal = expect_failure(&cluster.run_cli(0, &["decommission", &name]));
+    assert!(refusal.contains("rejoins if it is started with its data"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

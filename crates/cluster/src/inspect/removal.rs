@@ -73,6 +73,7 @@ fn voters(shard: &GroupReport) -> Vec<NodeId> {
 }
 
 /// Whether a dead node was removed on purpose, rather than because it was unreachable.
-pub(crate) fn was_removed_on_purpose(control: &Control, node: NodeId) -> bool {
+#[must_use]
+pub fn was_removed_on_purpose(control: &Control, node: NodeId) -> bool {
     control.declared_dead_by(node).is_some_and(|by| by == DECOMMISSION_AUTHOR || by.ends_with(WHILE_RUNNING))
 }

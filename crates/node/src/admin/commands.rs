@@ -8,6 +8,7 @@ use std::time::Duration;
 use leasehold_cluster::archive::SaveError;
 use leasehold_cluster::{
     CachedPart, Cluster, Phase, RehomeError, Report, RequestError, RetireError, Retirement,
+    was_removed_on_purpose,
 };
 use leasehold_control::{Command, Control, NodeRecord, Refusal, Reply};
 use leasehold_front::cluster::{AuditEntry, ClusterStatus, NodeState, Retired};
@@ -85,7 +86,8 @@ pub(crate) async fn set_standing(
     standing: NodeState,
     actor: &str,
 ) -> Result<(), AdminError> {
-    let node = node(&*control(cluster)?, member)?;
+    let control = control(cluster)?;
+    let node = node(&control, member)?;
     let standing = match standing {
         NodeState::Active => placement::NodeState::Active,
         NodeState::Draining => placement::NodeState::Draining,
@@ -95,7 +97,35 @@ pub(crate) async fn set_standing(
             return command(cluster, report.declare_dead(node, actor)).await;
         }
     };
-    command(cluster, Command::SetStanding { node, standing, by: actor.into() }).await
+    let change = Command::SetStanding { node, standing, by: actor.into() };
+    match cluster.command(change, Instant::now() + COMMAND_TIMEOUT).await.map_err(no_reply_error)? {
+        Reply::Done => Ok(()),
+        Reply::Refused(Refusal::Replaced(_)) => answer_for_dead_node(&control, node, member, standing),
+        reply @ (Reply::Rules(_) | Reply::Map(_) | Reply::Refused(_)) => Err(reply_error(reply)),
+    }
+}
+
+/// A dead node's standing cannot be changed. Decommissioning it succeeds if it cannot return anyway.
+fn answer_for_dead_node(
+    control: &Control,
+    node: NodeId,
+    member: &str,
+    wanted: placement::NodeState,
+) -> Result<(), AdminError> {
+    let is_final = was_removed_on_purpose(control, node)
+        || control.nodes().get(&node).is_some_and(NodeRecord::is_retired);
+    let why = match (is_final, wanted == placement::NodeState::Leaving) {
+        (true, true) => return Ok(()),
+        (true, false) => {
+            "was removed permanently; to add its machine again, start it with a new data directory"
+        }
+        (false, true) => {
+            "was declared dead, and rejoins if it is started with its data; to remove it permanently, wait until its \
+             replicas are rebuilt, disable its service, and run `leasehold members forget`"
+        }
+        (false, false) => "was declared dead; start it with its data directory, and it requests to rejoin",
+    };
+    Err(AdminError::Refused(format!("{member} {why}")))
 }
 
 /// Declares a node dead without the quorum check.

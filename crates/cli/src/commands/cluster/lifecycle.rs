@@ -62,7 +62,8 @@ pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Out
         let cluster = fetch_cluster(&member.server)?;
         check_successors(&cluster, &member.node)?;
         warn_of_relays(&cluster, member);
-        if find_member(&cluster, &member.node).is_some_and(|member| !member.answers) {
+        let is_silent = |one: &pb::Member| !one.answers && one.standing() != pb::Standing::Dead;
+        if find_member(&cluster, &member.node).is_some_and(is_silent) {
             output::note(format_args!(
                 "warning: {} does not answer; if it is stopped, its next start ends the drain",
                 visible(&member.node)
@@ -134,12 +135,16 @@ fn warn_of_relays(cluster: &pb::ClusterResponse, target: &MemberArgs) {
 pub(in crate::commands) fn decommission(args: &DecommissionArgs, format: Format) -> Result<Outcome, Failure> {
     let member = &args.member;
     let cluster = fetch_cluster(&member.server)?;
-    if find_member(&cluster, &member.node).is_some_and(|member| still_held(&cluster, member).is_none()) {
+    // For a dead node, the server succeeds only if its removal was final.
+    let is_gone = find_member(&cluster, &member.node).is_some_and(|one| still_held(&cluster, one).is_none());
+    if !is_gone {
+        check_capacity(&cluster, &member.node)?;
+        warn_of_relays(&cluster, member);
+    }
+    set_node_state(member, pb::Standing::Leaving)?;
+    if is_gone {
         return Ok(print_done(format, &member.node, "is gone already: stop it and remove its data"));
     }
-    check_capacity(&cluster, &member.node)?;
-    warn_of_relays(&cluster, member);
-    set_node_state(member, pb::Standing::Leaving)?;
     if args.no_wait {
         let what =
             "is leaving: its replicas are moving to other nodes; watch it with `leasehold members --watch`";
