@@ -53,10 +53,14 @@ struct FileState {
 }
 
 impl FileState {
+    fn on_disk(&self, path: &Path) -> Option<&RuleFile> {
+        self.last_read.iter().flatten().find(|file| file.path == path)
+    }
+
     /// Whether the file has several documents and is not in force, so that their domains are unknown.
     fn has_refused_documents(&self, path: &Path) -> bool {
-        let on_disk = self.last_read.iter().flatten().find(|file| file.path == path);
-        on_disk.is_some_and(|file| !self.accepted.contains(file) && documents(&file.text).len() > 1)
+        self.on_disk(path)
+            .is_some_and(|file| !self.accepted.contains(file) && documents(&file.text).len() > 1)
     }
 }
 
@@ -211,12 +215,14 @@ impl FileRules {
         self.write(&mut state, &path, shared.as_deref().unwrap_or(text))
     }
 
-    /// Writes an accepted file back over a refused edit, which would fail the next start. Other documents are not overwritten.
+    /// Writes an accepted file back if the next start would fail on it, and no other domain's text is lost.
     fn repair(&self, state: &mut FileState, file: &RuleFile) -> Result<(), AdminError> {
-        let needs_repair = state.accepted.contains(file)
-            && self.current_files(state.last_read.as_deref()).is_ok_and(|files| !files.contains(file))
-            && !state.has_refused_documents(&file.path);
-        if needs_repair {
+        let is_broken = || match state.on_disk(&file.path) {
+            Some(edited) => documents(&edited.text).len() == 1 && self.in_force.parse(&edited.text).is_err(),
+            // In a folder it may have been renamed.
+            None => matches!(self.source, Source::File(_)) && !file.path.exists(),
+        };
+        if state.accepted.contains(file) && is_broken() {
             atomic_file::write(&file.path, &file.text)?;
             self.reload_locked(state);
         }

@@ -335,6 +335,20 @@ fn puts_of_the_rules_in_force_repair_several_invalid_files() {
 }
 
 #[test]
+fn a_put_of_the_rules_in_force_does_not_undo_a_rename_or_a_valid_edit() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let path = |name| folder.path().join(format!("{name}.yaml"));
+    fs::write(path("a"), rule_yaml("a", 1)).expect("written");
+    let file_rules = load(Source::path_or_built_in(Some(folder.path())));
+    fs::write(path("b"), invalid_rules()).expect("written");
+    fs::rename(path("a"), path("api")).expect("renamed");
+    assert!(file_rules.put(&rule_yaml("a", 1), None).is_ok() && !path("a").exists());
+    fs::write(path("a"), rule_yaml("other", 1)).expect("written");
+    assert!(file_rules.put(&rule_yaml("a", 1), None).is_ok());
+    assert_eq!(fs::read_to_string(path("a")).expect("there"), rule_yaml("other", 1));
+}
+
+#[test]
 fn a_refused_document_beside_a_domain_is_never_overwritten() {
     let (_folder, path, file_rules) = one_file(&rule_yaml("a", 1));
     let edited = format!("{}---\n{}", rule_yaml("a", 1), invalid_rules());
@@ -342,6 +356,10 @@ fn a_refused_document_beside_a_domain_is_never_overwritten() {
     assert_eq!(file_rules.put(&rule_yaml("a", 1), None), Ok(RulesVersion(1)));
     assert!(matches!(file_rules.put(&rule_yaml("a", 2), None), Err(AdminError::ReadOnly(_))));
     assert_eq!(fs::read_to_string(&path).expect("there"), edited);
+    let unreadable = [edited.as_bytes(), b"# \xff"].concat();
+    fs::write(&path, &unreadable).expect("written");
+    assert_eq!(file_rules.put(&rule_yaml("a", 1), None), Ok(RulesVersion(1)));
+    assert_eq!(fs::read(&path).expect("there"), unreadable);
 }
 
 #[test]
