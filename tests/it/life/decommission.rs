@@ -119,7 +119,7 @@ async fn members_dead_replaces_a_killed_node_and_refuses_a_running_one() {
     }
     wait_for_placement(&cluster, 3, 3).await;
     let refusal = expect_failure(&cluster.run_cli(0, &["decommission", &name]));
-    assert!(refusal.contains("rejoins if it is started with its data"), "{refusal}");
+    assert!(refusal.contains("can rejoin if it is started with its data"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

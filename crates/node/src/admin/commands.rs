@@ -86,8 +86,7 @@ pub(crate) async fn set_standing(
     standing: NodeState,
     actor: &str,
 ) -> Result<(), AdminError> {
-    let control = control(cluster)?;
-    let node = node(&control, member)?;
+    let node = node(&*control(cluster)?, member)?;
     let standing = match standing {
         NodeState::Active => placement::NodeState::Active,
         NodeState::Draining => placement::NodeState::Draining,
@@ -100,7 +99,9 @@ pub(crate) async fn set_standing(
     let change = Command::SetStanding { node, standing, by: actor.into() };
     match cluster.command(change, Instant::now() + COMMAND_TIMEOUT).await.map_err(no_reply_error)? {
         Reply::Done => Ok(()),
-        Reply::Refused(Refusal::Replaced(_)) => answer_for_dead_node(&control, node, member, standing),
+        Reply::Refused(Refusal::Replaced(_)) => {
+            answer_for_dead_node(&*control(cluster)?, node, member, standing)
+        }
         reply @ (Reply::Rules(_) | Reply::Map(_) | Reply::Refused(_)) => Err(reply_error(reply)),
     }
 }
@@ -112,7 +113,9 @@ fn answer_for_dead_node(
     member: &str,
     wanted: placement::NodeState,
 ) -> Result<(), AdminError> {
-    let is_final = was_removed_on_purpose(control, node)
+    // While it has replicas, a quorum may need its data, and it is then let back in.
+    let is_empty = control.map().shards.iter().all(|shard| !shard.replicas.contains(&node));
+    let is_final = (is_empty && was_removed_on_purpose(control, node))
         || control.nodes().get(&node).is_some_and(NodeRecord::is_retired);
     let why = match (is_final, wanted == placement::NodeState::Leaving) {
         (true, true) => return Ok(()),
@@ -120,7 +123,7 @@ fn answer_for_dead_node(
             "was removed permanently; to add its machine again, start it with a new data directory"
         }
         (false, true) => {
-            "was declared dead, and rejoins if it is started with its data; to remove it permanently, wait until its \
+            "was declared dead, and can rejoin if it is started with its data; to remove it permanently, wait until its \
              replicas are rebuilt, disable its service, and run `leasehold members forget`"
         }
         (false, false) => "was declared dead; start it with its data directory, and it requests to rejoin",
