@@ -272,7 +272,7 @@ func (c *Client) record(ctx context.Context, operation string, attributes Attrib
 		return err
 	}
 	r, err := c.send(ctx, operation, request)
-	// No failover: this server keeps trying the owner, and another region may not know the id.
+	// The caller decides on a retry: this server keeps trying the owner, and another region may not know the id.
 	if err == nil && slices.ContainsFunc(r.decision().Matched, func(m MatchedRule) bool { return m.Source == "fallback" && !m.Shadow }) {
 		err = fmt.Errorf("%w: the owner has not recorded the %s", ErrUnavailable, operation)
 	}

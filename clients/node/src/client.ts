@@ -343,7 +343,7 @@ export class Client {
     const { body } = await this.#call(operation, { attributes, cost, limits, rule, request_id: id }).catch((error) => {
       throw error instanceof UnavailableError ? new UnavailableError(error.message, id) : error;
     });
-    // No failover: this server keeps trying the owner, and another region may not know the id.
+    // The caller decides on a retry: this server keeps trying the owner, and another region may not know the id.
     if (body.matched.some(({ source, shadow }) => source === "fallback" && !shadow)) {
       throw new UnavailableError(`the owner has not recorded the ${operation}`, id);
     }

@@ -338,7 +338,7 @@ class BaseClient(ABC):
         request_id = request_id or uuid4().hex
         try:
             reply = yield from self._call(operation, attributes, request_id=request_id, **fields)
-            # No failover: this server keeps trying the owner, and another region may not know the id.
+            # The caller decides on a retry: this server keeps trying the owner, and another region may not know the id.
             if any(rule.get("source") == "fallback" and not rule.get("shadow") for rule in reply.body["matched"]):
                 raise UnavailableError(f"the owner has not recorded the {operation}")
         except UnavailableError as error:
