@@ -214,3 +214,24 @@ fn retry_after_is_the_end_of_a_callers_shorter_window_right_after_a_conversion()
     let refused = bench.acquire(Nanos::from_millis(500), [under(2, take(1, 1))]).decisions[0];
     assert_eq!(refused.retry_after, Some(RetryAfter::In(Nanos::from_millis(59_500))));
 }
+
+#[test]
+fn a_longer_period_does_not_revive_the_expired_entries_of_a_log() {
+    let two_slots = |ttl| LimitSpec {
+        limit: Limit::new(Algorithm::SlidingLog, 2, secs(ttl)).expect("valid"),
+        ..bucket(1)
+    };
+    let raised = LimitSpec { since: START.after(secs(40)), ..version(2, two_slots(3_600)) };
+    // Below feature level 10, a replica must reach the state of older ones.
+    for (shard, expected) in
+        [(Shard::standalone(Bounds::default()), [true, false]), (Shard::new(Bounds::default()), [false; 2])]
+    {
+        let mut bench = Bench { shard, ..Bench::new([two_slots(30), raised.clone()]) };
+        // Only the first has expired when the period changes.
+        for second in [0, 25] {
+            assert!(bench.acquire(secs(second), [take(1, 1)]).admitted);
+        }
+        let admitted = [50, 60].map(|second| bench.acquire(secs(second), [under(1, take(1, 1))]).admitted);
+        assert_eq!(admitted, expected);
+    }
+}
