@@ -289,3 +289,15 @@ fn a_repair_whose_leader_is_late_still_counts_towards_the_bounds() {
         );
     }
 }
+
+#[test]
+fn a_move_that_waits_for_a_crash_looping_node_does_not_count_towards_the_bounds() {
+    let mut case = Case::new();
+    let (spare, replicas) = (case.spare(), case.replicas());
+    case.moving(spare, replicas[2], Phase::Learning);
+    case.groups.remove(&GroupId::of_shard(SHARD));
+    case.disconnect(replicas[2], Duration::from_secs(60));
+    // Each of its starts ends its silence.
+    case.disconnect(replicas[1], Duration::from_secs(1));
+    assert!(case.with_view(|view| moves::is_stalled(view, SHARD, &view.control.moves()[&SHARD])));
+}
