@@ -326,3 +326,20 @@ fn new_homes_give_the_rules_a_new_version_and_other_maps_do_not() {
         assert_eq!(control.rules_version(), RulesVersion(version));
     }
 }
+
+/// Asserts the recorded author when `by` declares a leaving node dead at a feature level.
+fn check_death_while_leaving(level: u32, by: &str, expected: &str) {
+    let mut control = created_with_max_level(level);
+    for standing in [NodeState::Leaving, NodeState::Dead] {
+        check(&mut control, Command::SetStanding { node: NodeId(1), standing, by: by.into() }, Reply::Done);
+    }
+    assert_eq!(control.declared_dead_by(NodeId(1)), Some(expected));
+}
+
+#[test]
+fn from_level_ten_the_death_of_a_leaving_node_is_recorded_as_a_decommission() {
+    check_death_while_leaving(9, "alice", "alice");
+    check_death_while_leaving(10, "alice", "alice: it was decommissioned");
+    let planner = "the planner: it was decommissioned";
+    check_death_while_leaving(10, planner, planner);
+}

@@ -9,6 +9,7 @@ use leasehold_consensus::types::GroupId;
 use leasehold_model::NodeId;
 use leasehold_placement::{MoveBounds, NodeState, rehome};
 
+use crate::inspect::removal::was_removed_on_purpose;
 use world::World;
 
 /// Seeds of each random test.
@@ -59,6 +60,20 @@ fn a_decommissioned_node_ends_without_replicas_without_a_vote_and_gone() {
         world.run_until_converged();
         assert!(!world.votes_anywhere(2), "seed {}", world.seed);
         assert_eq!(world.standing(2), NodeState::Dead, "seed {}", world.seed);
+    });
+}
+
+#[test]
+fn a_node_that_is_replaced_during_its_decommission_stays_removed() {
+    for_each_seed(|world| {
+        world.join(4);
+        world.run_until_converged();
+        world.stop_node(3);
+        // The grace ends two passes later, before the replicas have moved.
+        world.run_passes(28);
+        world.decommission(3);
+        world.run_until_converged();
+        assert!(was_removed_on_purpose(&world.control, NodeId(3)), "seed {}", world.seed);
     });
 }
 
