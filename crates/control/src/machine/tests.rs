@@ -343,3 +343,20 @@ fn from_level_ten_the_death_of_a_leaving_node_is_recorded_as_a_decommission() {
     let planner = "the planner: it was decommissioned";
     check_death_while_leaving(10, planner, planner);
 }
+
+#[test]
+fn from_level_ten_the_audit_keeps_who_declared_a_node_dead_while_it_is_dead() {
+    for (level, expected) in [(9, None), (10, Some("alice"))] {
+        let mut control = created_with_max_level(level);
+        for node in [2, 3].map(NodeId) {
+            let dead = Command::SetStanding { node, standing: NodeState::Dead, by: "alice".into() };
+            check(&mut control, dead, Reply::Done);
+        }
+        check(&mut control, Command::Reinstate(node(3)), Reply::Done);
+        for round in 0..Control::AUDIT_MAX {
+            control.apply(rules("a", Some(&round.to_string()), None), NOW);
+        }
+        assert_eq!([2, 3].map(|id| control.declared_dead_by(NodeId(id))), [expected, None]);
+        assert_eq!(control.audit().count(), Control::AUDIT_MAX);
+    }
+}
