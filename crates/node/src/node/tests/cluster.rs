@@ -324,7 +324,7 @@ async fn an_operator_sees_moves_and_drains() {
     let (status, answer) = post(&three, "/v1/shards/1/leader", r#"{"to":"b"}"#).await;
     assert_eq!(status, 200, "{answer}");
     let (status, answer) = three.admin_request(0, "DELETE", "/v1/members/c", "").await;
-    assert!(status == 409 && answer.contains("still holds"), "{answer}");
+    assert!(status == 409 && answer.contains("c still holds"), "{answer}");
     assert_eq!(post(&three, "/v1/members/c", r#"{"standing":"draining"}"#).await.0, 200);
     three.wait_for_status(1, |body| body.contains(r#""standing":"draining""#)).await;
     assert_eq!(post(&three, "/v1/members/c", r#"{"standing":"active"}"#).await.0, 200);
