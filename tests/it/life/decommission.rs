@@ -8,7 +8,8 @@ use leasehold_tests::cluster::{Status, TestCluster};
 use leasehold_tests::load::Outcome;
 
 use super::{
-    QUOTA, expect_failure, expect_success, quota_load, remaining, start_three_nodes, wait_for_placement,
+    QUOTA, admin_json, expect_failure, expect_success, quota_load, remaining, start_three_nodes,
+    wait_for_placement,
 };
 
 /// The timeout for a membership change to reach a node.
@@ -133,4 +134,26 @@ async fn shards_that_keep_a_replica_on_a_dead_node_show_in_the_metrics() {
         drop(cluster.run_cli(0, &["members", "dead", "n2"]));
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+}
+
+/// Waits until the first node does, or does not, report how many keys the third has.
+async fn wait_for_key_count(cluster: &TestCluster, is_known: bool) {
+    let deadline = leasehold_tests::Deadline::after(TIMEOUT);
+    loop {
+        let status = admin_json(cluster, 0, "/v1/cluster").await;
+        let member = &status["members"][2];
+        if member["name"] == "n2" && member["keys"].is_u64() == is_known {
+            return;
+        }
+        assert!(!deadline.passed(), "{status}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_node_shows_no_key_count() {
+    let mut cluster = start_three_nodes().await;
+    wait_for_key_count(&cluster, true).await;
+    cluster.kill(2);
+    wait_for_key_count(&cluster, false).await;
 }
