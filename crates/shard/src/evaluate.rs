@@ -212,6 +212,8 @@ impl Shard {
         }
         let out = self.ledger.outstanding(counter.key, at);
         let expiry = (out.units() == 0).then(|| stored_limit.limit.fresh_at(&state));
+        // A newer version applies from when it took effect, so that a denial, which stores nothing, affects no later answer.
+        let changed_at = (spec.version > stored_limit.version).then_some(spec.since.min(at));
         // Another rate under the same rules version comes from the caller. Refused requests store nothing, so it must
         // apply from a fixed time.
         let is_callers_rate = spec.version == stored_limit.version
@@ -224,8 +226,13 @@ impl Shard {
             // A window does not know when it last changed. Its last conversion keeps alternating periods from resetting it.
             spec.since.max(counter.carried).min(at)
         } else {
-            effective_at(stored_limit, spec, at)
+            changed_at.unwrap_or(at)
         };
+        let is_longer = changed_at.is_some() && spec.limit.period() > stored_limit.limit.period();
+        if is_longer && matches!(state, State::Log(_)) && self.replication.has_feature_level_10() {
+            // Only a charge drops a log's expired entries, which the longer period would count again.
+            stored_limit.limit.charge(&mut state, since, 0);
+        }
         let is_recounted = is_callers_rate
             && match state {
                 State::Counter(_) => spec.limit.period() > stored_limit.limit.period(),
@@ -236,7 +243,6 @@ impl Shard {
         // Older replicas cache other times.
         let expires_in =
             expiry.filter(|_| self.replication.has_feature_level_10()).map(|expiry| expiry.since(at));
-        let changed_at = (spec.version > stored_limit.version).then_some(since);
         let carried =
             self.carried_stamp((&stored_limit.limit, counter.carried), (&spec.limit, changed_at), &state, at);
         TouchedCounter { state: Some(state), carried, expires_in, is_recounted, ..counter }
@@ -584,12 +590,6 @@ impl<'a> Evaluator<'a> {
             LimitRef::InBatch(limit_index) => &self.limits[limit_index],
         }
     }
-}
-
-/// When `spec` replaces `stored_limit`. A newer version applies from when it took effect, so that a denial, which stores
-/// nothing, does not affect later answers. Within one version the change happens at `at`.
-fn effective_at(stored_limit: &LimitSpec, spec: &LimitSpec, at: Stamp) -> Stamp {
-    if spec.version > stored_limit.version { spec.since.min(at) } else { at }
 }
 
 /// `decision` without its grant, and with the counter's state taken from `untouched`.
