@@ -164,7 +164,8 @@ fn start(view: &PlannerInput<'_>, target: &mut Target) -> Vec<Action> {
 pub(super) fn is_stalled(view: &PlannerInput<'_>, shard: ShardId, moving: &Move) -> bool {
     let Some(placement) = view.control.map().shards.get(index(shard)) else { return false };
     let lacks_quorum = |voters: BTreeSet<NodeId>| {
-        let lost = voters.iter().filter(|node| view.unreachable_for(**node) >= TARGET_SILENT_MAX);
+        // Not the length of their silence: a node in a crash loop is never silent for long.
+        let lost = voters.iter().filter(|node| !view.connected(**node));
         2 * lost.count() >= voters.len()
     };
     let before = || placement.replicas.iter().copied();
