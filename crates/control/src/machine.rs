@@ -37,6 +37,8 @@ impl Control {
     pub const NODES_MAX: usize = 1_000;
     /// Domains with rules; a further one is refused.
     pub const DOMAINS_MAX: usize = 1_000;
+    /// Follows the author, in the audit log, when a node is declared dead at the end of its decommission or during it.
+    pub const DECOMMISSION_MARK: &str = ": it was decommissioned";
 
     /// The empty state, before [`Command::Create`].
     #[must_use]
@@ -153,8 +155,13 @@ impl Control {
         if known.standing == NodeState::Dead {
             return Err(Refusal::Replaced(node));
         }
+        let ends_decommission = known.standing == NodeState::Leaving && standing == NodeState::Dead;
         known.standing = standing;
-        self.append_audit(at, by, node_state_text(node, standing));
+        let needs_mark = ends_decommission
+            && self.feature_level() >= FeatureLevels::FINAL_REMOVALS
+            && !by.ends_with(Self::DECOMMISSION_MARK);
+        let mark = if needs_mark { Self::DECOMMISSION_MARK } else { "" };
+        self.append_audit(at, &format!("{by}{mark}"), node_state_text(node, standing));
         Ok(Reply::Done)
     }
 

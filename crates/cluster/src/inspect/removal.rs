@@ -10,7 +10,7 @@ use leasehold_wire::peer::Role;
 
 use crate::inspect::report::{GroupReport, MemberReport, Report};
 
-/// The author, in the audit log, of the last step of a decommission.
+/// The author, in the audit log, of the last step of a decommission. It ends with [`Control::DECOMMISSION_MARK`].
 pub(crate) const DECOMMISSION_AUTHOR: &str = "the planner: it was decommissioned";
 /// Follows the author, in the audit log, when an operator declares a running node dead.
 const WHILE_RUNNING: &str = ": it was still running";
@@ -75,5 +75,7 @@ fn voters(shard: &GroupReport) -> Vec<NodeId> {
 /// Whether a dead node was removed on purpose, rather than because it was unreachable.
 #[must_use]
 pub fn was_removed_on_purpose(control: &Control, node: NodeId) -> bool {
-    control.declared_dead_by(node).is_some_and(|by| by == DECOMMISSION_AUTHOR || by.ends_with(WHILE_RUNNING))
+    control
+        .declared_dead_by(node)
+        .is_some_and(|by| by.ends_with(Control::DECOMMISSION_MARK) || by.ends_with(WHILE_RUNNING))
 }
