@@ -56,7 +56,8 @@ impl FeatureLevels {
     pub const RELAYS: u32 = 10;
     /// The first level with reservations, usage queries and overrides that are set through the API.
     pub const QUOTAS: u32 = 10;
-    /// The first level at which any death of a leaving node counts as its decommission.
+    /// The first level at which any death of a leaving node counts as its decommission, and the audit log keeps
+    /// the deaths of nodes that are still dead.
     pub const FINAL_REMOVALS: u32 = 10;
 
     /// Whether `level` is in this range.

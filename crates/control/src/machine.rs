@@ -1,6 +1,6 @@
 //! Applies commands to the control group's state, and provides read access to it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use leasehold_model::planted::{self, Bug};
@@ -31,7 +31,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// Audit entries kept; older ones are dropped.
+    /// Audit entries kept. The oldest is dropped, but not for as long as it says why a node is dead.
     pub const AUDIT_MAX: usize = 1_000;
     /// Nodes known, dead ones included; a further one is refused until dead ones are forgotten.
     pub const NODES_MAX: usize = 1_000;
@@ -263,9 +263,21 @@ impl Control {
 
     pub(crate) fn append_audit(&mut self, at: Stamp, by: &str, what: String) {
         if self.audit.len() >= Self::AUDIT_MAX {
-            self.audit.pop_front();
+            let index = self.audit_entry_to_drop();
+            self.audit.remove(index);
         }
         self.audit.push_back(AuditEntry { at, by: by.into(), what: what.into() });
+    }
+
+    /// The oldest entry that does not record the death of a dead node. Those decide whether it may rejoin.
+    fn audit_entry_to_drop(&self) -> usize {
+        if self.feature_level() < FeatureLevels::FINAL_REMOVALS {
+            return 0;
+        }
+        let dead = self.nodes.values().filter(|record| record.standing == NodeState::Dead);
+        let needed: BTreeSet<String> =
+            dead.map(|record| node_state_text(record.id, NodeState::Dead)).collect();
+        self.audit.iter().position(|entry| !needed.contains(&*entry.what)).unwrap_or(0)
     }
 
     /// The cluster's constants, once it was created.

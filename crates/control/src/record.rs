@@ -97,7 +97,7 @@ pub struct RulesText {
     pub version: RulesVersion,
 }
 
-/// Who changed what and when. The last [`crate::Control::AUDIT_MAX`] are kept.
+/// Who changed what and when. At most [`crate::Control::AUDIT_MAX`] are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditEntry {
     /// When it was applied.
