@@ -158,7 +158,14 @@ pub(crate) async fn forget(cluster: &Cluster, member: &str, actor: &str) -> Resu
     if control.map().shards.iter().all(|shard| !shard.replicas.contains(&node)) {
         check_removal(cluster, node).await?;
     }
-    command(cluster, Command::Forget { node, by: actor.into() }).await
+    let change = Command::Forget { node, by: actor.into() };
+    match cluster.command(change, Instant::now() + COMMAND_TIMEOUT).await.map_err(no_reply_error)? {
+        Reply::Done => Ok(()),
+        Reply::Refused(Refusal::StillHolds(_)) => Err(AdminError::Refused(format!(
+            "{member} still holds replicas; decommission it, or declare it dead, and wait until they have moved"
+        ))),
+        reply @ (Reply::Rules(_) | Reply::Map(_) | Reply::Refused(_)) => Err(reply_error(reply)),
+    }
 }
 
 /// Declares all nodes of a region permanently dead, and reports which shards are lost with them.
