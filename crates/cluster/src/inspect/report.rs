@@ -66,7 +66,7 @@ pub struct MemberReport {
     pub votes: bool,
     /// The rules version that it uses, according to gossip.
     pub rules: Option<RulesVersion>,
-    /// Its load, according to gossip.
+    /// Its load, according to gossip. `None` unless it answered, because gossip keeps a dead node's last load.
     pub load: Option<Load>,
     /// The round-trip time from the reporting node. `None` if unknown, and for the reporting node itself.
     pub round_trip: Option<Duration>,
@@ -162,15 +162,16 @@ fn members(
     let voters = leaders.get(&GroupId::CONTROL).map(|group| group.voters.as_slice()).unwrap_or_default();
     let member = |record: &NodeRecord| {
         let gossip = gossip.get(record.id);
+        let answered = statuses.contains_key(&record.id);
         MemberReport {
             record: record.clone(),
-            answered: statuses.contains_key(&record.id),
+            answered,
             live: gossip.is_some_and(leasehold_gossip::Member::is_live),
             replicas: loads.get(&record.id).copied().unwrap_or_default(),
             leads: leaders.values().filter(|group| group.leader == record.id).count(),
             votes: voters.iter().any(|voters| voters.contains(&record.id)),
             rules: gossip.map(|member| member.profile.rules),
-            load: gossip.map(|member| member.profile.load),
+            load: gossip.filter(|_| answered).map(|member| member.profile.load),
             round_trip: None,
             warnings: statuses.get(&record.id).map(|reply| reply.warnings.clone()).unwrap_or_default(),
         }
