@@ -306,4 +306,29 @@ mod tests {
         check("4", Err("there are: a, a, b"));
         check("", Err("there is no node"));
     }
+
+    #[test]
+    fn a_dead_node_keeps_its_data_directory_while_it_is_the_target_of_a_move() {
+        use placement::NodeState::{Active, Dead};
+        let cluster =
+            leasehold_control::Cluster { id: ClusterId(1), secret: [1; 16], shards: 1, replicas: 1 };
+        let nodes = vec![record(1, "a", Active), record(2, "b", Active)];
+        let (node, shard) = (NodeId(2), ShardId(0));
+        let moving =
+            placement::Move { to: Some(node), from: Some(NodeId(1)), phase: placement::Phase::Changing };
+        let mut control = Control::new();
+        for command in [
+            Command::Create { cluster, nodes, map: placement::ShardMap::default() },
+            Command::Moving { shard, moving },
+            Command::SetStanding { node, standing: Dead, by: "admin: it was still running".into() },
+        ] {
+            assert_eq!(control.apply(command, Stamp(1)), Reply::Done);
+        }
+        let advice = |control: &Control| {
+            answer_for_dead_node(control, node, "b", Active).expect_err("it is dead").to_string()
+        };
+        assert!(advice(&control).contains("with its data directory"), "{}", advice(&control));
+        control.apply(Command::Moved { shard }, Stamp(2));
+        assert!(advice(&control).contains("with a new data directory"), "{}", advice(&control));
+    }
 }
