@@ -5,7 +5,8 @@ use std::os::unix::fs::{MetadataExt, chown};
 
 use leasehold_control::{Cluster, Command, Control};
 use leasehold_limit::{
-    Algorithm, CommitMode, Consistency, Limit, Operation, RegionCopy, RetryAfter, TokenRequest, Window,
+    Algorithm, CommitMode, Consistency, Decision, Limit, Operation, RegionCopy, RetryAfter, TokenRequest,
+    Window,
 };
 use leasehold_model::{Key, Nanos, RulesVersion, TenantId};
 use leasehold_placement::{Placement, ShardMap};
@@ -99,6 +100,38 @@ fn check(limit: &Limit, cost: u64) -> Batch {
     }
 }
 
+fn reset() -> Batch {
+    Batch {
+        commands: vec![leasehold_shard::Command::Reset(Reset { keys: vec![Key::MIN] })],
+        ..Batch::default()
+    }
+}
+
+fn second(second: u64) -> Stamp {
+    Stamp(WALL.0).after(Nanos::from_secs(second))
+}
+
+fn decide(shard: &mut Shard, batch: &Batch, at: Stamp) -> Decision {
+    match &shard.apply(batch, at)[..] {
+        [Reply::Acquired(acquired)] => acquired.decisions[0],
+        replies => panic!("{replies:?}"),
+    }
+}
+
+/// The epochs of a restored cluster begin again at 0.
+fn join_regions(shard: &mut Shard, regions: u8, epoch: u64, at: Stamp) {
+    let exchange =
+        Streams::default().start_entry(shard, Some(Topology::new(epoch, (0, regions), (0, 0))), at);
+    shard.apply_entry_with(&Entry { at, ..Entry::default() }, &exchange);
+}
+
+fn saved_and_restored(shard: &Shard, at: Stamp) -> Shard {
+    let mut saved = Vec::new();
+    snapshot::write_shard(&shard.view(), &mut saved).unwrap();
+    let state = initial_shard_state(&saved, at).unwrap();
+    snapshot::read_shard(&mut &*state, state.len() as u64, Bounds::default()).unwrap()
+}
+
 #[test]
 fn a_crashs_charge_starts_no_lockout_after_a_restore() {
     let (day, at) = (Nanos::from_secs(86_400), Stamp(WALL.0));
@@ -107,70 +140,70 @@ fn a_crashs_charge_starts_no_lockout_after_a_restore() {
     shard.apply_entry(&Entry { at, batch: check(1), holder: Some(1), renew: true, ..Entry::default() });
     // The takeover charges 3 tokens.
     shard.apply_entry(&Entry { at, batch: check(2_996), ..Entry::default() });
-    let mut saved = Vec::new();
-    snapshot::write_shard(&shard.view(), &mut saved).unwrap();
 
-    let state = initial_shard_state(&saved, at).unwrap();
+    let mut shard = saved_and_restored(&shard, at);
 
-    let mut shard = snapshot::read_shard(&mut &*state, state.len() as u64, Bounds::default()).unwrap();
-    let is_locked_out = |_| match &shard.apply(&check(1), at)[..] {
-        [Reply::Acquired(acquired)] => acquired.decisions[0].retry_after == Some(RetryAfter::In(day)),
-        replies => panic!("{replies:?}"),
-    };
+    let is_locked_out = |_| decide(&mut shard, &check(1), at).retry_after == Some(RetryAfter::In(day));
     assert_eq!((0..10).position(is_locked_out), Some(3));
 }
 
 #[test]
 fn a_reservation_from_before_a_reset_credits_nothing_after_a_restore() {
     use leasehold_shard::Command;
-    let (hold, second) = (1 << 16, |second| Stamp(WALL.0).after(Nanos::from_secs(second)));
-    let mut reserve = check(&daily_quota(), 700);
-    reserve.limits.push(reserve.limits[0].hold(Nanos::from_secs(3_600)));
-    let Command::Acquire(Acquire { demands, .. }) = &mut reserve.commands[0] else { panic!("a check") };
-    demands.push(Demand {
-        key: hold_key(Key::MIN, hold),
-        limit: 1,
-        ask: TokenRequest::exactly(1),
-        shadow: false,
-    });
-    let reset = Batch { commands: vec![Command::Reset(Reset { keys: vec![Key::MIN] })], ..Batch::default() };
-    let mut shard = Shard::standalone(Bounds::default());
-    for (time, batch) in (0..).zip([reserve, reset, check(&daily_quota(), 900)]) {
-        shard.apply(&batch, second(time));
+    let (hold, copy) = (1 << 16, RegionCopy::new(0, 2, Consistency::Eventual).unwrap());
+    for (regions, limit) in [(1, daily_quota()), (2, daily_quota().with_region_copy(copy))] {
+        let mut reserve = check(&limit, 700);
+        reserve.limits.push(reserve.limits[0].hold(Nanos::from_secs(3_600)));
+        let Command::Acquire(Acquire { demands, .. }) = &mut reserve.commands[0] else { panic!("a check") };
+        demands.push(Demand {
+            key: hold_key(Key::MIN, hold),
+            limit: 1,
+            ask: TokenRequest::exactly(1),
+            shadow: false,
+        });
+        let mut shard = Shard::new(Bounds::default());
+        join_regions(&mut shard, regions, 3, second(0));
+        for (time, batch) in (0..).zip([reserve, reset(), check(&limit, 900)]) {
+            shard.apply(&batch, second(time));
+        }
+
+        let mut shard = saved_and_restored(&shard, second(3));
+        join_regions(&mut shard, regions, 0, second(3));
+
+        let settle = check(&limit.clone().with_operation(Operation::Settle { hold, cost: 0 }), 700);
+        assert!(decide(&mut shard, &settle, second(4)).allowed);
+        assert_eq!(decide(&mut shard, &check(&limit, 0), second(4)).remaining, 2_100, "{regions} regions");
     }
-    let mut saved = Vec::new();
-    snapshot::write_shard(&shard.view(), &mut saved).unwrap();
+}
 
-    let state = initial_shard_state(&saved, second(3)).unwrap();
+#[test]
+fn a_crashs_charge_that_was_reset_does_not_return_after_a_restore_with_regions() {
+    let (at, check) = (second(0), |cost| check(&daily_quota(), cost));
+    let mut shard = Shard::new(Bounds::default());
+    join_regions(&mut shard, 2, 3, at);
+    shard.apply_entry(&Entry { at, batch: check(1), holder: Some(1), renew: true, ..Entry::default() });
+    // The takeover charges 3 tokens.
+    shard.apply_entry(&Entry { at, ..Entry::default() });
+    assert_eq!(decide(&mut shard, &check(0), at).remaining, 2_996);
+    shard.apply(&reset(), second(10));
 
-    let mut shard = snapshot::read_shard(&mut &*state, state.len() as u64, Bounds::default()).unwrap();
-    let mut decide = |batch| match &shard.apply(&batch, second(4))[..] {
-        [Reply::Acquired(acquired)] => acquired.decisions[0],
-        replies => panic!("{replies:?}"),
-    };
-    assert!(decide(check(&daily_quota().with_operation(Operation::Settle { hold, cost: 0 }), 700)).allowed);
-    assert_eq!(decide(check(&daily_quota(), 0)).remaining, 2_100);
+    let mut shard = saved_and_restored(&shard, second(11));
+    join_regions(&mut shard, 2, 0, second(11));
+
+    assert_eq!(decide(&mut shard, &check(0), second(11)).remaining, 3_000);
 }
 
 #[test]
 fn a_shard_that_has_had_a_crash_replicates_to_other_regions_after_a_restore() {
     let at = Stamp(WALL.0);
-    let join_two_regions = |shard: &mut Shard, epoch| {
-        let exchange = Streams::default().start_entry(shard, Some(Topology::new(epoch, (0, 2), (0, 0))), at);
-        shard.apply_entry_with(&Entry { at, ..Entry::default() }, &exchange);
-    };
     let mut shard = Shard::new(Bounds::default());
-    join_two_regions(&mut shard, 3);
+    join_regions(&mut shard, 2, 3, at);
     shard.apply_entry(&Entry { at, holder: Some(1), renew: true, ..Entry::default() });
     shard.apply_entry(&Entry { at, ..Entry::default() });
-    let mut saved = Vec::new();
-    snapshot::write_shard(&shard.view(), &mut saved).unwrap();
 
-    let state = initial_shard_state(&saved, at).unwrap();
+    let mut shard = saved_and_restored(&shard, at);
+    join_regions(&mut shard, 2, 0, at);
 
-    let mut shard = snapshot::read_shard(&mut &*state, state.len() as u64, Bounds::default()).unwrap();
-    // The epochs of a restored cluster begin again.
-    join_two_regions(&mut shard, 0);
     let copy = RegionCopy::new(0, 2, Consistency::Eventual).unwrap();
     shard.apply(&check(&daily_quota().with_region_copy(copy), 1), at);
     assert_eq!(shard.replication().backlog(), 1);
