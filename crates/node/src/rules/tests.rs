@@ -352,14 +352,13 @@ fn a_put_of_the_rules_in_force_does_not_undo_a_rename_or_a_valid_edit() {
 fn a_refused_document_beside_a_domain_is_never_overwritten() {
     let (_folder, path, file_rules) = one_file(&rule_yaml("a", 1));
     let edited = format!("{}---\n{}", rule_yaml("a", 1), invalid_rules());
-    fs::write(&path, &edited).expect("written");
-    assert_eq!(file_rules.put(&rule_yaml("a", 1), None), Ok(RulesVersion(1)));
-    assert!(matches!(file_rules.put(&rule_yaml("a", 2), None), Err(AdminError::ReadOnly(_))));
-    assert_eq!(fs::read_to_string(&path).expect("there"), edited);
     let unreadable = [edited.as_bytes(), b"# \xff"].concat();
-    fs::write(&path, &unreadable).expect("written");
-    assert_eq!(file_rules.put(&rule_yaml("a", 1), None), Ok(RulesVersion(1)));
-    assert_eq!(fs::read(&path).expect("there"), unreadable);
+    for edited in [edited.into_bytes(), unreadable] {
+        fs::write(&path, &edited).expect("written");
+        assert_eq!(file_rules.put(&rule_yaml("a", 1), None), Ok(RulesVersion(1)));
+        assert!(matches!(file_rules.put(&rule_yaml("a", 2), None), Err(AdminError::ReadOnly(_))));
+        assert_eq!(fs::read(&path).expect("there"), edited);
+    }
 }
 
 #[test]
