@@ -363,6 +363,13 @@ impl Control {
         &self.moves
     }
 
+    /// Whether the map or a move names the node. One of them does for as long as it may vote in a shard.
+    #[must_use]
+    pub fn may_vote_in_shard(&self, node: NodeId) -> bool {
+        self.map.shards.iter().any(|placement| placement.replicas.contains(&node))
+            || self.moves.values().any(|moving| moving.to == Some(node) || moving.from == Some(node))
+    }
+
     /// The feature level that the cluster runs at.
     #[must_use]
     pub fn feature_level(&self) -> u32 {

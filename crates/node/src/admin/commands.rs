@@ -114,8 +114,7 @@ fn answer_for_dead_node(
     wanted: placement::NodeState,
 ) -> Result<(), AdminError> {
     // While it has replicas, a quorum may need its data, and it is then let back in.
-    let is_empty = control.map().shards.iter().all(|shard| !shard.replicas.contains(&node));
-    let is_final = (is_empty && was_removed_on_purpose(control, node))
+    let is_final = (!control.may_vote_in_shard(node) && was_removed_on_purpose(control, node))
         || control.nodes().get(&node).is_some_and(NodeRecord::is_retired);
     let why = match (is_final, wanted == placement::NodeState::Leaving) {
         (true, true) => return Ok(()),

@@ -149,9 +149,7 @@ pub(super) fn finish_decommissions(view: &PlannerInput<'_>) -> Vec<Command> {
 
 /// Whether the node is in the shard map, in a move or among any group's voters.
 fn has_replicas(view: &PlannerInput<'_>, node: NodeId) -> bool {
-    let control = view.control;
-    control.map().shards.iter().any(|placement| placement.replicas.contains(&node))
-        || control.moves().values().any(|moving| moving.to == Some(node) || moving.from == Some(node))
+    view.control.may_vote_in_shard(node)
         || view.groups.values().any(|group| group.voters.iter().any(|voters| voters.contains(&node)))
 }
 
