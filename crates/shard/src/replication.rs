@@ -140,14 +140,18 @@ impl Replication {
         if self.takeover_history.is_empty() && self.resets.is_empty() {
             return Self::default();
         }
-        let resets = self.resets.iter().map(|(key, resets)| (*key, resets.times_only())).collect();
-        Self { resets, ..self.restarted(Topology::alone(0)) }
+        self.restarted(Topology::alone(0))
     }
 
-    /// Keeps only what belongs to the standing lease, and is merely stored here.
+    /// Keeps what belongs to the standing lease, and is merely stored here.
+    ///
+    /// A restart at the first epoch is part of a restore, which moves no counter, so it also keeps the times of resets. A
+    /// change of regions must not: it resets leftover copies, and then gives them older usage and reservations.
     fn restarted(&self, topology: Topology) -> Self {
         let (covered_limits, takeover_history) = (self.covered_limits.clone(), self.takeover_history.clone());
-        Self { covered_limits, takeover_history, ..Self::new(topology) }
+        let kept = self.resets.iter().filter(|_| topology.epoch == 0);
+        let resets = kept.map(|(key, resets)| (*key, resets.times_only())).collect();
+        Self { resets, covered_limits, takeover_history, ..Self::new(topology) }
     }
 
     /// Events that some peer has not acknowledged, for the peer that is furthest behind.

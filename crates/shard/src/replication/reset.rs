@@ -82,9 +82,9 @@ impl Resets {
         self.uncleared = usage_after(self.uncleared, change);
     }
 
-    /// The record without what was exchanged with peers.
+    /// The record without what was exchanged with peers. To them it acts like a new one.
     pub(super) fn times_only(&self) -> Self {
-        Self { total: ResetTotal { units: 0, ..self.total }, ..Self::default() }
+        Self { total: ResetTotal { units: 0, ..self.total }, uncleared: u64::MAX, ..Self::default() }
     }
 
     /// Merges a total, and returns the units that it clears beyond those known here.
