@@ -59,8 +59,15 @@ impl FileState {
 
     /// Whether the file has several documents and is not in force, so that their domains are unknown.
     fn has_refused_documents(&self, path: &Path) -> bool {
-        self.on_disk(path)
-            .is_some_and(|file| !self.accepted.contains(file) && documents(&file.text).len() > 1)
+        let has_several = |text: &str| documents(text).len() > 1;
+        match self.on_disk(path) {
+            Some(file) => !self.accepted.contains(file) && has_several(&file.text),
+            // It may not be UTF-8.
+            None => {
+                path.is_file()
+                    && std::fs::read(path).is_ok_and(|bytes| has_several(&String::from_utf8_lossy(&bytes)))
+            }
+        }
     }
 }
 
@@ -215,7 +222,7 @@ impl FileRules {
         self.write(&mut state, &path, shared.as_deref().unwrap_or(text))
     }
 
-    /// Writes an accepted file back if the next start would fail on it, and no other domain's text is lost.
+    /// Writes an accepted file back if the next start would fail on it, unless it has several documents.
     fn repair(&self, state: &mut FileState, file: &RuleFile) -> Result<(), AdminError> {
         let is_broken = || match state.on_disk(&file.path) {
             Some(edited) => documents(&edited.text).len() == 1 && self.in_force.parse(&edited.text).is_err(),
