@@ -4,21 +4,32 @@ import json
 import os
 import random
 import socket
+import time
 from pathlib import Path
 from typing import Any
 
 from support import LEASEHOLD, Lab, fetch, has_limit, is_up, open_lab, per_user, wait
 
-MODES = ["RESPONSE_DYNAMIC_METADATA", "QUOTA_MODE", "SHADOW_MODE", "STOP_CACHE_KEY_INCREMENT_WHEN_OVERLIMIT"]
+HEADERS = "LIMIT_RESPONSE_HEADERS_ENABLED LIMIT_REQUEST_HEADERS_ENABLED LIMIT_PER_UNIT_HEADERS_ENABLED"
+CALENDAR = "USE_CALENDAR_MONTH_RATE_LIMIT USE_CALENDAR_YEAR_RATE_LIMIT WEEK_RATE_LIMIT_RESET_DAY=Monday"
+MODES = [
+    f"RESPONSE_DYNAMIC_METADATA {HEADERS}",
+    "QUOTA_MODE RESPONSE_DYNAMIC_METADATA",
+    f"SHADOW_MODE {CALENDAR}",
+    "STOP_CACHE_KEY_INCREMENT_WHEN_OVERLIMIT",
+]
 DOMAINS, REQUESTS = 20, 1000
+KEYS, UNITS = ["a", "backend_name"], ["week", "month", "year"]
 
 
 def descriptors(rng: random.Random, depth: int) -> list[Any]:
     found = []
-    for key, value in rng.sample([(key, value) for key in "ab" for value in ("", "x", "y1", "y*")], 5):
+    for key, value in rng.sample([(key, value) for key in KEYS for value in ("", "x", "y1", "y*")], 5):
         name, other = rng.sample("pqrs", 2)
         limit: dict[str, Any] = (
-            {"unlimited": True} if rng.random() < 0.15 else {"unit": "year", "requests_per_unit": rng.randrange(20)}
+            {"unlimited": True}
+            if rng.random() < 0.15
+            else {"unit": rng.choice(UNITS), "requests_per_unit": rng.randrange(20)}
         )
         limit |= {"name": name, "replaces": [{"name": other}] * (rng.random() < 0.2)}
         flags = {
@@ -43,30 +54,39 @@ def descriptors(rng: random.Random, depth: int) -> list[Any]:
 def request(rng: random.Random) -> object:
     def descriptor() -> object:
         entries = [
-            {"key": rng.choice("ab"), "value": rng.choice(["x", "y1", "y2", "z"])} for _ in range(rng.choice([1, 1, 2]))
+            {"key": rng.choice(KEYS), "value": rng.choice(["x", "y1", "y2", "z"])} for _ in range(rng.choice([1, 1, 2]))
         ]
         return {"entries": entries, **({"hitsAddend": rng.randrange(4)} if rng.random() < 0.2 else {})}
 
     return {
         "domain": f"d{rng.randrange(DOMAINS)}",
         "hitsAddend": rng.randrange(4),
+        "quotaMode": rng.choice(["DEFAULT", "DEFAULT", "CHECK_AND_CONSUME", "CHECK", "CONSUME"]),
         "descriptors": [descriptor() for _ in range(rng.randint(1, 3))],
     }
 
 
+def without_moment(fields: dict[str, Any]) -> dict[str, Any]:
+    """Gives the time to a reset as its date. An empty counter reports its whole unit here, so its date is left out."""
+    if fields.get("key") == "RateLimit-Reset":
+        return {"key": fields["key"]}
+    if "durationUntilReset" in fields:
+        is_empty = fields.get("limitRemaining", 0) == fields["currentLimit"].get("requestsPerUnit", 0)
+        day = round((time.time() + float(fields["durationUntilReset"].removesuffix("s"))) / 86_400)
+        return fields | {"durationUntilReset": None if is_empty else day}
+    return fields
+
+
 def answer(address: str, body: object) -> object:
-    """Without the time to the reset, which depends on the moment."""
     code, text = fetch(address, "/json", body)
-    return code, json.loads(
-        text, object_hook=lambda fields: fields | {"durationUntilReset": "durationUntilReset" in fields}
-    )
+    return code, json.loads(text, object_hook=without_moment)
 
 
 def compare(lab: Lab, rng: random.Random, mode: str) -> int:
     hosts = [f"127.0.{MODES.index(mode) + 1}.{n}" for n in (1, 2, 3)]
     common = {
-        mode: "true",
-        "CACHE_KEY_PREFIX": mode,
+        **{name: value or "true" for name, _, value in (setting.partition("=") for setting in mode.split())},
+        "CACHE_KEY_PREFIX": hosts[0],
         "RUNTIME_ROOT": str(lab.folder),
         "RUNTIME_SUBDIRECTORY": "rules",
         "DEBUG_PORT": "0",

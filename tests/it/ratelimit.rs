@@ -2,6 +2,7 @@
 
 mod connections;
 mod replicas;
+mod two_steps;
 mod xds;
 
 use std::fs;
@@ -9,7 +10,7 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use http::Method;
@@ -199,6 +200,72 @@ async fn in_quota_mode_a_request_is_refused_only_when_all_its_limits_are() {
     assert_eq!(codes(service.http, 1, &[banned, ann]).await, "429, OVER_LIMIT 0, OVER_LIMIT 0");
     assert_eq!(codes(service.http, 1, &[banned]).await, "429, OVER_LIMIT 0");
     assert_eq!(codes(service.http, 1, &[banned, ("plan", "gold")]).await, "429, OVER_LIMIT 0, OK 4294967295");
+    assert_eq!(codes(service.http, 1, &[banned, ("other", "x")]).await, "429, OVER_LIMIT 0, OK 0");
+}
+
+#[tokio::test]
+async fn one_refusal_exhausts_a_backend_and_the_metadata_names_the_others() {
+    let limit = |key, n| {
+        format!("{{ key: {key}, quota_mode: true, rate_limit: {{ unit: year, requests_per_unit: {n} }} }}")
+    };
+    let file = format!(
+        "domain: edge\ndescriptors: [{{ key: backend_name, descriptors: [{}, {}] }}]",
+        limit("user", 1),
+        limit("team", 9)
+    );
+    let service = Service::start(&[&file], &[("RESPONSE_DYNAMIC_METADATA", "true")]);
+    let ask = async |backends: &[&str], user_limit: Value| {
+        let descriptor = |backend, key, limit| {
+            let entries = json!([{ "key": "backend_name", "value": backend }, { "key": key, "value": "x" }]);
+            json!({ "entries": entries, "limit": limit })
+        };
+        let both =
+            |backend| [descriptor(backend, "user", &user_limit), descriptor(backend, "team", &Value::Null)];
+        let body =
+            json!({ "domain": "edge", "descriptors": backends.iter().flat_map(both).collect::<Value>() });
+        let reply = Http::new(service.http).post("/json", &body).await;
+        (reply.status.as_u16(), reply.json()["dynamicMetadata"]["passedBackends"].clone())
+    };
+    let only = |backend| (200, json!([{ "backend_name": backend, "model_name_override": "" }]));
+    // A limit that is sent with a descriptor stays in quota mode.
+    for user_limit in [Value::Null, json!({ "requestsPerUnit": 1, "unit": "WEEK" })] {
+        assert_eq!(ask(&["a"], user_limit.clone()).await, only("a"));
+        assert_eq!(ask(&["a", "b"], user_limit.clone()).await, only("b"));
+        assert_eq!(ask(&["a", "b"], user_limit).await, (429, json!([])));
+    }
+}
+
+#[tokio::test]
+async fn the_environment_adds_headers_and_calendar_windows() {
+    let limit =
+        |unit, n| format!("{{ key: {unit}, rate_limit: {{ unit: {unit}, requests_per_unit: {n} }} }}");
+    let file = format!("domain: edge\ndescriptors: [{}, {}]", limit("month", 9), limit("week", 5));
+    let variables = [
+        ("LIMIT_PER_UNIT_HEADERS_ENABLED", "true"),
+        ("LIMIT_REQUEST_HEADERS_ENABLED", "true"),
+        ("LIMIT_REQUEST_REMAINING_HEADER", "x-left"),
+        ("WEEK_RATE_LIMIT_RESET_DAY", "monday"),
+        ("USE_CALENDAR_YEAR_RATE_LIMIT", "true"),
+        ("YEAR_RATE_LIMIT_START_MONTH", "April"),
+    ];
+    let mut service = Service::start(&[&file], &variables);
+    let answer = call(service.http, 2, &[("month", "x"), ("week", "x")]).await.json();
+    let header = |key, value| json!({ "key": key, "value": value });
+    let per_unit = [
+        header("RateLimit-Limit-Months", "9"),
+        header("RateLimit-Remaining-Months", "7"),
+        header("RateLimit-Limit-Weeks", "5"),
+        header("RateLimit-Remaining-Weeks", "3"),
+    ];
+    assert_eq!(answer["responseHeadersToAdd"], json!(per_unit));
+    assert_eq!(answer["requestHeadersToAdd"][1], header("x-left", "3"));
+    let left: u64 = answer["requestHeadersToAdd"][2]["value"].as_str().unwrap().parse().unwrap();
+    let reset = UNIX_EPOCH.elapsed().unwrap().as_secs() + left;
+    // The first Monday was day 4 of the epoch.
+    assert_eq!((reset + 43_200) / 86_400 % 7, 4);
+    service
+        .process
+        .wait_for_text("YEAR_RATE_LIMIT_START_MONTH is \"April\"; use one of January", STARTED_WITHIN);
 }
 
 #[tokio::test]

@@ -38,7 +38,7 @@ pub use history::RuleHistory;
 // `Active` is the rule set in force.
 pub use host::{Active, Host};
 // `Usage` turns a check into a report or a refund.
-pub use options::{CheckOptions, Hits, Usage};
+pub use options::{CheckOptions, Hits, Step, Usage};
 pub use quotas::{CallerLimit, Reserved, RuleUsage, Settlement};
 pub use region::Region;
 pub use reservation::Reservation;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use leasehold_limit::CalendarUnit;
+
 use crate::{BatchOrder, CallerLimit};
 
 /// How [`Decider::check_with`](crate::Decider::check_with) treats a request.
@@ -14,10 +16,12 @@ pub struct CheckOptions<'a> {
     pub(crate) rule: Option<&'a str>,
     pub(crate) may_reset: bool,
     pub(crate) is_peek: bool,
+    pub(crate) step: Option<Step>,
     hits: &'a [Hits],
     pub(crate) caller_limits: &'a [CallerLimit<'a>],
     pub(crate) reserves_only_slots: bool,
     pub(crate) ratelimit_without_leases: bool,
+    pub(crate) ratelimit_calendar: [Option<CalendarUnit>; 3],
     /// Present for a reservation, and different for each.
     pub(crate) reservation_nonce: Option<u64>,
     pub(crate) order: Option<&'a BatchOrder>,
@@ -34,6 +38,16 @@ pub enum Hits {
     OfDescriptor,
     /// A refund.
     Negative,
+}
+
+/// One of the two calls by which Envoy limits a request whose cost it learns afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Step {
+    /// Has no costs, and counts as the request's decision in metrics.
+    Check,
+    /// Its hits are usage under every rule.
+    Consume,
 }
 
 /// A change to counters that is applied without a limit check.
@@ -95,6 +109,12 @@ impl<'a> CheckOptions<'a> {
         Self { is_peek, ..self }
     }
 
+    /// For one of a request's two calls. `None`: it has only one.
+    #[must_use]
+    pub const fn in_step(self, step: Option<Step>) -> Self {
+        Self { step, ..self }
+    }
+
     /// Uses the caller's rate and burst for rules with `caller_limit: true`. Never take them from
     /// an end user.
     #[must_use]
@@ -112,6 +132,13 @@ impl<'a> CheckOptions<'a> {
     #[must_use]
     pub const fn exact_counts(self, exact_counts: bool) -> Self {
         Self { ratelimit_without_leases: exact_counts, ..self }
+    }
+
+    /// Counts the limits of envoyproxy/ratelimit files that have one of these units in UTC calendar windows. Otherwise windows
+    /// have a fixed length, and begin at the Unix epoch.
+    #[must_use]
+    pub const fn with_calendar_units(self, units: [Option<CalendarUnit>; 3]) -> Self {
+        Self { ratelimit_calendar: units, ..self }
     }
 
     /// For a check of a batch. It gets the verdict that it would get after the checks that were first polled before it, unless
@@ -143,6 +170,11 @@ impl<'a> CheckOptions<'a> {
     }
 
     pub(crate) fn reports_or_refunds(&self) -> bool {
-        self.report_or_refund.is_some() || self.hits.contains(&Hits::Negative)
+        self.only_records() || self.hits.contains(&Hits::Negative)
+    }
+
+    /// Whether no descriptor is a check.
+    pub(crate) fn only_records(&self) -> bool {
+        self.report_or_refund.is_some() || self.step == Some(Step::Consume)
     }
 }

@@ -11,20 +11,21 @@
 //! A decided request has one status for each descriptor: Envoy builds its `x-ratelimit-*` headers from them.
 
 pub mod emulation;
+mod peek;
 mod server;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_decide::Hits;
-use leasehold_limit::check::{Request, RuleAnswer};
+use leasehold_decide::{CheckOptions, Hits, Step};
+use leasehold_limit::check::Request;
 use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_response::Code;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_server::{
     RateLimitService, RateLimitServiceServer,
 };
 use leasehold_wire::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
-use leasehold_wire::rls::Call;
+use leasehold_wire::rls::{Call, QuotaMode};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use tonic::{Extensions, Response, Status};
@@ -36,6 +37,8 @@ use crate::{CheckError, Decider, bounds};
 
 /// Descriptors of one call, and entries of one descriptor: they bound the work of matching. More: OVER_LIMIT.
 const ITEMS_MAX: usize = 256;
+/// The values of `quota_mode`, for messages.
+pub(crate) const QUOTA_MODES: &str = "DEFAULT, CHECK_AND_CONSUME, CHECK or CONSUME";
 
 /// Serves a [`Decider`] to Envoy.
 #[derive(Debug)]
@@ -45,8 +48,8 @@ pub struct RlsService<D> {
     allows_reset: bool,
 }
 
-/// The service behind tonic's generated server, which rejects values that are not UTF-8.
-/// [`client_routes`](crate::grpc::client_routes) serves it without that restriction.
+/// The service behind tonic's generated server, which rejects values that are not UTF-8 and ignores `quota_mode`.
+/// [`client_routes`](crate::grpc::client_routes) serves it without these restrictions.
 #[must_use]
 pub fn rls_server<D: Decider>(decider: Arc<D>) -> RateLimitServiceServer<RlsService<D>> {
     RateLimitServiceServer::new(RlsService::new(decider, false))
@@ -84,39 +87,47 @@ impl<D: Decider> RlsService<D> {
             return Ok(too_large(&format!("more than {ITEMS_MAX} descriptors or entries"), extensions));
         }
         let hits: SmallVec<[_; 16]> = sent.iter().map(hits).collect();
+        let step = step(call)?;
+        let settings = emulation::options(extensions);
         // envoyproxy/ratelimit's option to charge no other limit of a request that exceeds one.
-        let spares_other_limits = emulation::stops_increment_when_over_limit(extensions);
-        let mut options = timeout::for_proxy(budget);
-        if sent.len() > 1 && spares_other_limits {
+        let spares_other_limits = settings.is_some_and(|settings| settings.stop_increment_when_over_limit);
+        let units = settings.map(|settings| settings.calendar_units).unwrap_or_default();
+        let mut options = timeout::for_proxy(budget).with_calendar_units(units);
+        if sent.len() > 1 && spares_other_limits && step.is_none() {
             let started = Instant::now();
-            Box::pin(self.spare_other_limits(&mut request, &hits, budget.map(|budget| budget / 2))).await;
+            let peeking = timeout::for_proxy(budget.map(|budget| budget / 2)).with_calendar_units(units);
+            Box::pin(self.spare_other_limits(&mut request, &hits, peeking)).await;
             // Without a caller's timeout, the check has a server's timeout of its own.
             options = options.after_waiting(budget.map_or(Duration::ZERO, |_| started.elapsed()));
         }
-        // Sparing other limits relies on exact remaining counts, so it turns leases off.
+        // Peeks rely on exact remaining counts, so they turn leases off.
         let options = options
             .with_hits(&hits)
-            .exact_counts(spares_other_limits)
+            .in_step(step)
+            .exact_counts(spares_other_limits || step.is_some())
             .may_reset(self.allows_reset && may_reset(extensions));
-        let answer = match self.decider.check_with(&request, options).await {
+        let peek = (step == Some(Step::Check)).then(|| Box::new(peek::of(&request)));
+        let mut answer = match self.decider.check_with(peek.as_deref().unwrap_or(&request), options).await {
             Err(CheckError::Invalid { field, message }) if field == "descriptors" => {
                 return Ok(too_large(&message, extensions));
             }
             answer => answer?,
         };
-        crate::emulation::respond(call.message(), &request, &answer, extensions)
+        if peek.is_some() {
+            peek::refuse_excess(&mut answer, &request);
+        }
+        crate::emulation::respond(call, &request, &answer, extensions)
     }
 
     /// If some descriptors are about to exceed their limit, sets the cost of the others to zero. As in envoyproxy/ratelimit,
     /// this read and the later count are not atomic. A failed read changes nothing.
-    async fn spare_other_limits(&self, request: &mut Request<'_>, hits: &[Hits], budget: Option<Duration>) {
-        let mut peek = request.clone();
-        peek.descriptors.iter_mut().for_each(|descriptor| descriptor.cost = 0);
-        let Ok(before) = self.decider.check_with(&peek, timeout::for_proxy(budget)).await else { return };
+    async fn spare_other_limits(&self, request: &mut Request<'_>, hits: &[Hits], options: CheckOptions<'_>) {
+        let peek = peek::of(request);
+        let Ok(before) = self.decider.check_with(&peek, options).await else { return };
         let descriptors = request.descriptors.iter_mut().zip(&before.descriptors).zip(hits);
         let counted = descriptors.filter(|(_, hits)| **hits != Hits::Negative).map(|(pair, _)| pair);
         let (over, within): (Vec<_>, Vec<_>) = counted.partition(|(descriptor, before)| {
-            before.matched.first().is_some_and(|limit| would_exceed(limit, descriptor.cost))
+            before.matched.first().is_some_and(|limit| peek::exceeds_ratelimit(limit, descriptor.cost))
         });
         if !over.is_empty() {
             within.into_iter().for_each(|(descriptor, _)| descriptor.cost = 0);
@@ -124,12 +135,18 @@ impl<D: Decider> RlsService<D> {
     }
 }
 
-/// Whether `cost` does not fit into what a peek found left of an envoyproxy/ratelimit limit.
-fn would_exceed(peeked: &RuleAnswer, cost: u64) -> bool {
-    // A peek at an unused limit of 0 may carry no decision.
-    let (allowed, remaining) =
-        peeked.decision().map_or((true, peeked.limit.n()), |left| (left.allowed, left.remaining));
-    peeked.rule.ratelimit().is_some() && (!allowed || remaining < cost)
+/// Which of a request's two calls this is, if it has two.
+fn step(call: &Call) -> Result<Option<Step>, CheckError> {
+    let refund = || call.message().descriptors.iter().position(|descriptor| descriptor.is_negative_hits);
+    match call.quota_mode() {
+        Some(QuotaMode::Default | QuotaMode::CheckAndConsume) => Ok(None),
+        Some(QuotaMode::Consume) => Ok(Some(Step::Consume)),
+        Some(QuotaMode::Check) => refund().map_or(Ok(Some(Step::Check)), |index| {
+            let field = format!("descriptors[{index}].is_negative_hits");
+            Err(bounds::invalid(field, "a CHECK changes nothing; send the refund with quota_mode CONSUME"))
+        }),
+        Some(_) | None => Err(bounds::invalid("quota_mode", format!("it is unknown; use {QUOTA_MODES}"))),
+    }
 }
 
 /// The request. Only what Envoy's configuration sets can be invalid here, nothing that an end user sends.
@@ -149,7 +166,7 @@ const fn hits(descriptor: &RateLimitDescriptor) -> Hits {
 
 /// A refusal whose body says which bound the request exceeds. In global shadow mode nothing is refused.
 fn too_large(bound: &str, extensions: &Extensions) -> RateLimitResponse {
-    if emulation::is_in_shadow_mode(extensions) {
+    if emulation::options(extensions).is_some_and(|settings| settings.shadow_mode) {
         return RateLimitResponse { overall_code: Code::Ok.into(), ..RateLimitResponse::default() };
     }
     let raw_body = format!("the request is too large for the rate limiter: {bound}\n").into();

@@ -4,6 +4,8 @@
 //! order.
 
 mod call;
+mod mode;
+mod quota_groups;
 mod ratelimit;
 mod status;
 mod unit;
@@ -19,10 +21,11 @@ use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::Code;
 use crate::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
 
 pub use call::Call;
+pub use mode::QuotaMode;
 /// The types of a response's `dynamic_metadata`.
 pub use prost_types::{Struct, value::Kind as ValueKind};
 pub use ratelimit::ResponseOptions;
-pub use unit::{UnitCount, unit_of};
+pub use unit::{UnitCount, override_unit_number, unit_of};
 
 /// The response header that marks an answer decided by a failure mode.
 pub const DEGRADED_HEADER: &str = "x-leasehold-degraded";
@@ -40,7 +43,7 @@ pub enum RlsRequestError {
         descriptor: usize,
     },
     /// The unit of an override is UNKNOWN, or none that Envoy defines.
-    #[error("{unit} is not a unit to count over; use SECOND (1) to YEAR (6)")]
+    #[error("{unit} is not a unit to count over; use SECOND (1) to YEAR (6), or WEEK (7)")]
     OverrideUnit {
         /// Position of the descriptor.
         descriptor: usize,

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use leasehold_limit::check::{Answer, Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{Lease, Matched, Mismatch, OnUnavailable, Rule, RuleBook, drop_replaced};
-use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, RuleKeys, TokenRequest};
+use leasehold_limit::{
+    Algorithm, CalendarUnit, CommitMode, Consistency, Limit, Operation, RuleKeys, TokenRequest, Window, Zone,
+};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 use leasehold_shard::{Demand, LimitSpec, hold_number};
 
@@ -16,7 +18,7 @@ use super::{AnswerPosition, CallerLimits, InlineVec, KEEP_STORED_LIMIT, Plan};
 use crate::best_effort::BestEffortDemand;
 use crate::region::{CopyChoice, copy_or_share, id_needs_home_region, key_in_rule_scope};
 use crate::shaping::WaitBound;
-use crate::{CheckError, CheckOptions, Hits, LeaseSettings, Region, Usage, bounds};
+use crate::{CheckError, CheckOptions, Hits, LeaseSettings, Region, Step, Usage, bounds};
 
 /// Replaces the rule's name in the keys of overridden descriptors. It is not a valid name, so it
 /// collides with no rule's counters.
@@ -153,13 +155,15 @@ impl Planner<'_> {
             matches = overridden(self.book, domain, descriptor, limit, matches);
             matches.extend(blocks);
         }
+        for &unit in self.options.ratelimit_calendar.iter().flatten() {
+            matches.iter_mut().for_each(|matched| align_to_calendar(matched, unit));
+        }
         matches
     }
 
     /// A report or refund leaves out concurrency rules, and all others if it names one.
     fn applies(&self, rule: &Rule, descriptor: usize) -> bool {
-        let records =
-            self.options.report_or_refund.is_some() || self.options.hits(descriptor) == Some(Hits::Negative);
+        let records = self.options.only_records() || self.options.hits(descriptor) == Some(Hits::Negative);
         !(records && rule.is_concurrency()) && self.options.rule.is_none_or(|name| *rule.name == *name)
     }
 
@@ -263,6 +267,9 @@ impl Planner<'_> {
 
     /// Whether the request that got `answer` asked to be admitted. Peeks, reports and refunds do not.
     pub(crate) fn asks_for_admission(&self, answer: &Answer) -> bool {
+        if let Some(step) = self.options.step {
+            return step == Step::Check;
+        }
         let descriptors = || self.request.descriptors.iter().zip(&answer.descriptors).enumerate();
         let is_check = |index, cost, rule: &Rule| {
             // A post-paid rule learns the cost later.
@@ -283,11 +290,15 @@ impl Planner<'_> {
         if hits == Some(Hits::Negative) {
             return Some(Usage::Refund);
         }
-        // Envoy has no call for reports: it sends usage as hits when the stream ends.
-        let is_envoy_usage = (hits == Some(Hits::OfDescriptor) && cost > 0) || (hits.is_some() && cost > 1);
-        self.options
-            .report_or_refund
-            .or_else(|| (is_envoy_usage && rule.post_paid()).then_some(Usage::Report))
+        let is_envoy_usage = if self.options.step == Some(Step::Consume) {
+            // The hits of a ratelimit file always count.
+            cost > 0 && rule.ratelimit().is_none()
+        } else {
+            // Envoy then sends usage as ordinary hits when the stream ends.
+            rule.post_paid()
+                && ((hits == Some(Hits::OfDescriptor) && cost > 0) || (hits.is_some() && cost > 1))
+        };
+        self.options.report_or_refund.or(is_envoy_usage.then_some(Usage::Report))
     }
 
     fn operation(&self, matched: &Matched, position: AnswerPosition) -> Result<Operation, CheckError> {
@@ -359,6 +370,13 @@ pub(super) fn overdraft_max(limit: &Limit) -> u64 {
     limit.refill_in(CENTURY).unwrap_or(u64::MAX).min(u64::MAX / 2).max(limit.cap())
 }
 
+fn align_to_calendar(Matched { rule, limit, .. }: &mut Matched, unit: CalendarUnit) {
+    if rule.ratelimit().is_some() && limit.period() == unit.nominal() {
+        let window = Algorithm::FixedWindow(Window::Calendar { unit, zone: Zone::utc() });
+        *limit = Arc::new(Limit::new(window, limit.n(), limit.period()).expect("any count fits a window"));
+    }
+}
+
 fn is_blocked_by_override(matched: &Matched) -> bool {
     matched.fixed(0).is_some_and(|decision| !decision.allowed)
         && matched.rule.ratelimit().is_none()
@@ -378,6 +396,7 @@ fn overridden(
     matches: Vec<Matched>,
 ) -> Vec<Matched> {
     let replaces_exact = matches.iter().any(|matched| matched.rule.is_exact());
+    let replaces_quota = matches.iter().any(|matched| matched.rule.quota_mode());
     let mut post_paid: Vec<_> = matches.into_iter().filter(|matched| matched.rule.post_paid()).collect();
     // If several post-paid rules match, the sent limit is meant for those with the same period.
     let has_period = |matched: &Matched| matched.limit.period() == limit.period();
@@ -411,6 +430,7 @@ fn overridden(
             .any(|rule| matches!(Rule::explain(rule, &descriptor.attributes), Err(Mismatch::Unlimited)));
     // Under `caller_limit`, its `lease: never` leaves write-behind on.
     let options = domain.override_options().with_caller_limit(!replaces_exact).with_post_paid(is_post_paid);
+    let options = if replaces_quota { options.in_quota_mode() } else { options };
     let rule = Rule { options, ..domain.bare_rule(keys, Arc::clone(&limit)) };
     post_paid.insert(0, Matched { rule: Arc::new(rule), limit, escrow: None, key: Some(key.finish()) });
     post_paid

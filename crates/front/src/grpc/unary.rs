@@ -82,18 +82,28 @@ pub(crate) fn undecodable(error: impl ToString) -> Status {
 
 /// The response to a call. It reuses the memory of the request's `headers`.
 pub(crate) fn respond(
+    headers: HeaderMap,
+    result: Result<impl Message, Status>,
+) -> Response<tonic::body::Body> {
+    respond_with_fields(headers, result, &[])
+}
+
+/// The same, with encoded `fields` that the message's type lacks.
+pub(crate) fn respond_with_fields(
     mut headers: HeaderMap,
     result: Result<impl Message, Status>,
+    fields: &[u8],
 ) -> Response<tonic::body::Body> {
     let message = match result {
         Ok(message) => message,
         Err(status) => return status.into_http(),
     };
-    let length = message.encoded_len();
+    let length = message.encoded_len() + fields.len();
     let mut framed = Vec::with_capacity(LENGTH_PREFIX_BYTES + length);
     framed.push(0);
     framed.extend(u32::try_from(length).expect("bounds keep a response far below 4 GiB").to_be_bytes());
     message.encode(&mut framed).expect("a vector grows");
+    framed.extend(fields);
     let mut response = Response::new(tonic::body::Body::new(Reply::Message(framed.into())));
     headers.clear();
     headers.insert(CONTENT_TYPE, GRPC);

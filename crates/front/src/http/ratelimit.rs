@@ -8,21 +8,21 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
+use leasehold_wire::proto::envoy::config::core::v3::HeaderValue;
 use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
 use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descriptor::{
     Entry, RateLimitOverride,
 };
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_response::{Code, DescriptorStatus};
 use leasehold_wire::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
-use leasehold_wire::proto::envoy::r#type::v3::RateLimitUnit;
-use leasehold_wire::rls::{Struct, ValueKind};
+use leasehold_wire::rls::{Call, QuotaMode, Struct, ValueKind, override_unit_number};
 use serde_json::{Value, json};
 
 use super::body;
 use super::json::{Json, Path};
 use super::problem::Problem;
 use super::routes::{self, ApiState};
-use crate::rls::RlsService;
+use crate::rls::{QUOTA_MODES, RlsService};
 use crate::{CheckError, Decider, Readiness};
 
 /// `GET /healthcheck`: 200 `OK` when ready, else 500.
@@ -41,25 +41,31 @@ pub(super) async fn should_rate_limit<D: Decider>(
     let (parts, body) = request.into_parts();
     let budget = body::budget(&parts.headers)?;
     let bytes = body::read(&parts.headers, body, api.config.batch_bytes_max).await?;
-    let call = parse(&bytes)?.into();
+    let call = parse(&bytes)?;
     let may_reset_counters = api.config.reset;
     let service = RlsService::new(Arc::clone(&api.decider), may_reset_counters);
     let response = service.decide(&call, &parts.extensions, budget).await?;
     let is_over = response.overall_code() == Code::OverLimit;
     let status = if is_over { StatusCode::TOO_MANY_REQUESTS } else { StatusCode::OK };
-    Ok((status, routes::json(&render(&response))).into_response())
+    Ok((status, routes::json(&render(&response, call.quota_mode()))).into_response())
 }
 
 /// Proto3 JSON takes each field under its camel-case name and under its own.
-fn parse(body: &[u8]) -> Result<RateLimitRequest, CheckError> {
+fn parse(body: &[u8]) -> Result<Call, CheckError> {
     let at = Path::Root;
-    let [domain, descriptors, hits, hits_alias] =
-        Json::parse(body)?.fields(&at, ["domain", "descriptors", "hitsAddend", "hits_addend"])?;
-    Ok(RateLimitRequest {
+    let [domain, descriptors, hits, hits_alias, mode, mode_alias] = Json::parse(body)?
+        .fields(&at, ["domain", "descriptors", "hitsAddend", "hits_addend", "quotaMode", "quota_mode"])?;
+    let message = RateLimitRequest {
         domain: text(domain, &at.field("domain"))?,
         descriptors: list(descriptors, &at.field("descriptors"), descriptor)?,
         hits_addend: number(hits.or(hits_alias), &at.field("hitsAddend"))?.unwrap_or(0),
-    })
+    };
+    let mode = mode.or(mode_alias).map(|mode| quota_mode(mode, &at.field("quotaMode"))).transpose()?;
+    Ok(Call::from(message).with_quota_mode(mode.unwrap_or_default()))
+}
+
+fn quota_mode(json: Json<'_>, at: &Path<'_>) -> Result<QuotaMode, CheckError> {
+    QuotaMode::from_json(&json.scalar(at)?).ok_or_else(|| at.wrong_value_error(QUOTA_MODES, "no mode"))
 }
 
 fn descriptor(json: Json<'_>, at: &Path<'_>) -> Result<RateLimitDescriptor, CheckError> {
@@ -90,11 +96,11 @@ fn limit_override(json: Json<'_>, at: &Path<'_>) -> Result<RateLimitOverride, Ch
     let [requests, requests_alias, unit, multiplier, multiplier_alias] = json
         .fields(at, ["requestsPerUnit", "requests_per_unit", "unit", "unitMultiplier", "unit_multiplier"])?;
     let unit = text(unit, &at.field("unit"))?;
-    let unit = RateLimitUnit::from_str_name(&unit).map(i32::from).or_else(|| unit.parse().ok());
+    let unit = override_unit_number(&unit).or_else(|| unit.parse().ok());
     Ok(RateLimitOverride {
         requests_per_unit: number(requests.or(requests_alias), &at.field("requestsPerUnit"))?.unwrap_or(0),
         unit: unit.ok_or_else(|| {
-            at.field("unit").wrong_value_error("SECOND, MINUTE, HOUR, DAY, MONTH or YEAR", "no unit")
+            at.field("unit").wrong_value_error("SECOND, MINUTE, HOUR, DAY, WEEK, MONTH or YEAR", "no unit")
         })?,
         unit_multiplier: number(multiplier.or(multiplier_alias), &at.field("unitMultiplier"))?,
     })
@@ -120,14 +126,18 @@ fn list<T>(
     items.into_iter().enumerate().map(|(index, json)| item(json, &at.index(index))).collect()
 }
 
-fn render(response: &RateLimitResponse) -> Value {
-    let headers = response.response_headers_to_add.iter();
+fn render(response: &RateLimitResponse, mode: Option<QuotaMode>) -> Value {
+    let headers = |headers: &[HeaderValue]| {
+        headers.iter().map(|header| json!({ "key": header.key, "value": header.value })).collect::<Value>()
+    };
     without_defaults(json!({
         "overallCode": response.overall_code().as_str_name(),
         "statuses": response.statuses.iter().map(status).collect::<Value>(),
-        "responseHeadersToAdd": headers.map(|header| json!({ "key": header.key, "value": header.value })).collect::<Value>(),
+        "responseHeadersToAdd": headers(&response.response_headers_to_add),
+        "requestHeadersToAdd": headers(&response.request_headers_to_add),
         "rawBody": STANDARD.encode(&response.raw_body),
         "dynamicMetadata": response.dynamic_metadata.as_ref().map(object),
+        "quotaMode": mode.filter(|mode| *mode != QuotaMode::Default).map(QuotaMode::name),
     }))
 }
 

@@ -15,7 +15,7 @@ use http_body_util::Either;
 use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, RuleAnswer};
 use leasehold_task::run_blocking;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
-use leasehold_wire::rls::ResponseOptions;
+use leasehold_wire::rls::{Call, QuotaMode, ResponseOptions};
 use tokio::time::Instant;
 
 use self::metrics::Metrics;
@@ -147,14 +147,9 @@ impl Emulation {
     }
 }
 
-/// Whether the call's listener has [`ResponseOptions::stop_increment_when_over_limit`].
-pub(crate) fn stops_increment_when_over_limit(extensions: &Extensions) -> bool {
-    extensions.get::<Arc<Shared>>().is_some_and(|shared| shared.options.stop_increment_when_over_limit)
-}
-
-/// Whether the listener of this request has `SHADOW_MODE` set.
-pub(crate) fn is_in_shadow_mode(extensions: &Extensions) -> bool {
-    extensions.get::<Arc<Shared>>().is_some_and(|shared| shared.options.shadow_mode)
+/// The settings of the call's listener, if it is an emulated one.
+pub(crate) fn options(extensions: &Extensions) -> Option<&ResponseOptions> {
+    extensions.get::<Arc<Shared>>().map(|shared| &shared.options)
 }
 
 fn log_descriptors(message: &RateLimitRequest, answer: &Answer) {
@@ -174,15 +169,17 @@ fn log_descriptors(message: &RateLimitRequest, answer: &Answer) {
 
 /// The response to a decided call, with the settings of the listener that it came through.
 pub(crate) fn respond(
-    message: &RateLimitRequest,
+    call: &Call,
     request: &Request<'_>,
     answer: &Answer,
     extensions: &Extensions,
 ) -> Result<RateLimitResponse, CheckError> {
+    let message = call.message();
     let response = match extensions.get::<Arc<Shared>>() {
         Some(shared) => {
             log_descriptors(message, answer);
-            shared.metrics.get().inspect(|metrics| metrics.record_hits(message, request, answer));
+            let metrics = shared.metrics.get().filter(|_| call.quota_mode() != Some(QuotaMode::Check));
+            metrics.inspect(|metrics| metrics.record_hits(message, request, answer));
             shared.options.response(message, answer)
         }
         None => ResponseOptions::default().response(message, answer),

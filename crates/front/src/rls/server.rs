@@ -12,7 +12,7 @@ use hyper::body::Body;
 use tonic::{Code, Status};
 use tower::service_fn;
 
-use super::{Call, RlsService, too_large};
+use super::{Call, QuotaMode, RlsService, too_large};
 use crate::Decider;
 use crate::bounds::MESSAGE_BYTES_MAX;
 use crate::grpc::{budget, check_status, unary};
@@ -40,8 +40,10 @@ impl<D: Decider> RlsService<D> {
         B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin,
     {
         let call = unary::read(&parts.headers, body).await;
+        let mut mode = QuotaMode::Default;
         let result = match call.and_then(|message| Call::decode(&*message).map_err(unary::undecodable)) {
             Ok(call) => {
+                mode = call.quota_mode().unwrap_or(mode);
                 let decided = self.decide(&call, &parts.extensions, budget(&parts.headers)).await;
                 decided.map_err(|error| check_status(&error))
             }
@@ -50,6 +52,6 @@ impl<D: Decider> RlsService<D> {
             }
             Err(status) => Err(status),
         };
-        unary::respond(parts.headers, result)
+        unary::respond_with_fields(parts.headers, result, mode.response_field())
     }
 }

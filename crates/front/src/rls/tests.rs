@@ -1,5 +1,7 @@
 //! The responses to Envoy, and the validation of its requests.
 
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
 use leasehold_limit::RetryAfter;
 use leasehold_limit::check::{Answer, Outcome, Verdict};
 use leasehold_model::Nanos;
@@ -85,6 +87,23 @@ async fn envoys_deadline_is_the_budget() {
         (received[0].budget, received[0].costs.as_slice()),
         (Some(Duration::from_millis(20)), &[1, 1][..])
     );
+}
+
+#[tokio::test]
+async fn a_response_repeats_the_quota_mode_and_an_unknown_one_is_refused() {
+    let service = RlsService::new(Arc::new(FakeProcess::allowing()), ALLOWS_RESET);
+    let call = async |mode: u8| {
+        let sent = [message(vec![descriptor("a")]).encode_to_vec(), vec![4 << 3, mode]].concat();
+        let framed = [vec![0, 0, 0, 0, u8::try_from(sent.len()).unwrap()], sent].concat();
+        service.serve(http::Request::new(()).into_parts().0, Full::new(Bytes::from(framed))).await
+    };
+    for (mode, cost) in [(1, 1), (2, 0)] {
+        let body = call(mode).await.into_body().collect().await.unwrap().to_bytes();
+        assert!(body.ends_with(&[8 << 3, mode]) && usize::from(body[4]) == body.len() - 5, "{body:?}");
+        assert_eq!(service.decider.received_checks.lock().pop().unwrap().costs, [cost]);
+    }
+    let status = Status::from_header_map(call(4).await.headers()).unwrap();
+    assert!(status.message().starts_with("quota_mode: it is unknown"), "{status}");
 }
 
 /// Any text that a protobuf string may hold: none, some, and one byte past the bound.

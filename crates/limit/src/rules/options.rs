@@ -83,6 +83,12 @@ impl RuleOptions {
         self.post_paid = post_paid;
         self
     }
+
+    /// Sets [`Rule::quota_mode`], for a limit that is sent with a request under an envoyproxy/ratelimit file.
+    #[must_use]
+    pub fn in_quota_mode(self) -> Self {
+        Self { ratelimit: self.ratelimit.map(|settings| Arc::new(settings.sent_in_quota_mode())), ..self }
+    }
 }
 
 impl Rule {

@@ -87,6 +87,10 @@ impl RatelimitRule {
         self.quota_mode
     }
 
+    pub(super) fn sent_in_quota_mode(&self) -> Self {
+        Self { quota_mode: true, declares_failure_mode: self.declares_failure_mode, ..Self::default() }
+    }
+
     pub(super) fn matched(&self, rule: &Arc<Rule>, entries: &[Attribute<'_>]) -> Option<Matched> {
         let (tree, own) = self.tree_position.as_ref()?;
         tree.matched(entries, |position| (position == *own).then_some(rule))

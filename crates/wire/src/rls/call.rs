@@ -6,7 +6,7 @@ use bytes::Buf;
 use leasehold_limit::check::Request;
 use prost::{DecodeError, Message};
 
-use super::{RateLimitDescriptor, RateLimitOverride, RateLimitRequest, RlsRequestError};
+use super::{QuotaMode, RateLimitDescriptor, RateLimitOverride, RateLimitRequest, RlsRequestError};
 use crate::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descriptor::Entry;
 
 /// One call of `ShouldRateLimit`.
@@ -15,6 +15,7 @@ pub struct Call {
     message: RateLimitRequest,
     /// The values that are not UTF-8, by descriptor and entry.
     binary: Vec<(usize, usize, Vec<u8>)>,
+    quota_mode: i32,
 }
 
 impl Call {
@@ -23,7 +24,7 @@ impl Call {
     /// # Errors
     /// The protobuf encoding is malformed.
     pub fn decode(bytes: impl Buf) -> Result<Self, DecodeError> {
-        let RawRequest { domain, descriptors, hits_addend } = RawRequest::decode(bytes)?;
+        let RawRequest { domain, descriptors, hits_addend, quota_mode } = RawRequest::decode(bytes)?;
         let mut binary = Vec::new();
         let descriptor = |(descriptor, raw)| {
             let RawDescriptor { entries, limit, hits_addend, is_negative_hits } = raw;
@@ -35,7 +36,19 @@ impl Call {
             RateLimitDescriptor { entries, limit, hits_addend, is_negative_hits }
         };
         let descriptors = descriptors.into_iter().enumerate().map(descriptor).collect();
-        Ok(Self { message: RateLimitRequest { domain, descriptors, hits_addend }, binary })
+        Ok(Self { message: RateLimitRequest { domain, descriptors, hits_addend }, binary, quota_mode })
+    }
+
+    /// The same call in another mode.
+    #[must_use]
+    pub fn with_quota_mode(self, mode: QuotaMode) -> Self {
+        Self { quota_mode: mode as i32, ..self }
+    }
+
+    /// Its mode. `None` if the number that was sent is unknown.
+    #[must_use]
+    pub fn quota_mode(&self) -> Option<QuotaMode> {
+        QuotaMode::from_number(self.quota_mode)
     }
 
     /// The message, with U+FFFD for bytes that are not UTF-8.
@@ -61,7 +74,7 @@ impl Call {
 
 impl From<RateLimitRequest> for Call {
     fn from(message: RateLimitRequest) -> Self {
-        Self { message, binary: Vec::new() }
+        Self { message, binary: Vec::new(), quota_mode: 0 }
     }
 }
 
@@ -81,6 +94,8 @@ struct RawRequest {
     descriptors: Vec<RawDescriptor>,
     #[prost(uint32, tag = "3")]
     hits_addend: u32,
+    #[prost(int32, tag = "4")]
+    quota_mode: i32,
 }
 
 #[derive(Message)]

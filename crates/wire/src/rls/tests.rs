@@ -94,7 +94,7 @@ fn an_override_is_a_fixed_window_of_its_unit() {
 fn a_field_at_fault_is_named_with_its_fix() {
     assert_eq!(request(&message(Vec::new())), Err(RlsRequestError::NoDescriptors));
     check_refused(RateLimitDescriptor::default(), "descriptors[1].entries", "at least one entry");
-    for unit in [0, 7, -1, i32::MAX] {
+    for unit in [0, 8, -1, i32::MAX] {
         check_refused(overriding(5, unit, None), "descriptors[1].limit.unit", "use SECOND (1) to YEAR (6)");
     }
     check_refused(overriding(5, 1, Some(0)), "descriptors[1].limit.unit_multiplier", "at least 1");

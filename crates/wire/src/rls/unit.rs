@@ -5,7 +5,6 @@ use leasehold_model::Nanos;
 
 use crate::check::is_concurrency_limit;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::rate_limit::Unit;
-use crate::proto::envoy::r#type::v3::RateLimitUnit;
 
 /// A period as a multiple of a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,17 +43,15 @@ pub(super) fn unit_of_rule(matched: &RuleAnswer, period: Nanos) -> UnitCount {
     if is_concurrency_limit(matched) { UNKNOWN } else { unit_of(period) }
 }
 
-/// The length of the time unit in a limit that Envoy sends with a descriptor, which it calls an override.
-/// `None` for UNKNOWN and for numbers that are no unit.
-pub(super) fn override_length(unit: i32) -> Option<Nanos> {
-    let secs = match RateLimitUnit::try_from(unit).ok()? {
-        RateLimitUnit::Unknown => return None,
-        RateLimitUnit::Second => 1,
-        RateLimitUnit::Minute => 60,
-        RateLimitUnit::Hour => 3_600,
-        RateLimitUnit::Day => 86_400,
-        RateLimitUnit::Month => 2_592_000,
-        RateLimitUnit::Year => 31_536_000,
-    };
-    Some(Nanos::from_secs(secs))
+/// The number of the unit with this name in a limit that Envoy sends with a descriptor, which it calls an override.
+///
+/// Overrides number their units as responses do. Their own generated type lacks `WEEK`, and a new variant would break programs.
+#[must_use]
+pub fn override_unit_number(name: &str) -> Option<i32> {
+    Unit::from_str_name(name).map(i32::from)
+}
+
+/// The length of an override's unit. `None` for UNKNOWN and for numbers that are no unit.
+pub(super) fn override_length(number: i32) -> Option<Nanos> {
+    LONGEST_FIRST.iter().find(|(unit, _)| i32::from(*unit) == number).map(|&(_, length)| length)
 }

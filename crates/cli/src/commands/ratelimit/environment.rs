@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use leasehold_client::stream::Address;
 use leasehold_edge::config::{Flags, parse_upstream};
+use leasehold_limit::CalendarUnit;
 use leasehold_service::config::{LogFormat, TlsConfig};
 use leasehold_wire::rls::ResponseOptions;
 use leasehold_wire::xds::DiscoveryRequest;
@@ -100,6 +101,11 @@ impl Settings {
             |name| env.flag(name).map_err(|error| invalid_variables.push(error)) == Ok(true);
         responses.stop_increment_when_over_limit = optional_flag("STOP_CACHE_KEY_INCREMENT_WHEN_OVERLIMIT");
         responses.healthy_only_with_rules = optional_flag("HEALTHY_WITH_AT_LEAST_ONE_CONFIG_LOADED");
+        responses.per_unit_headers = optional_flag("LIMIT_PER_UNIT_HEADERS_ENABLED");
+        responses.request_headers =
+            optional_flag("LIMIT_REQUEST_HEADERS_ENABLED").then(|| env.header_names("LIMIT_REQUEST"));
+        responses.calendar_units =
+            env.calendar_units().map(|unit| unit.map_err(|error| invalid_variables.push(error)).ok()?);
         let connection_age_max = env.duration("GRPC_MAX_CONNECTION_AGE").unwrap_or_else(|error| {
             invalid_variables.push(error);
             None
@@ -258,17 +264,32 @@ impl Variables {
         ))
     }
 
-    fn responses(&self) -> Result<ResponseOptions> {
-        let header = |word: &str| {
-            self.text(&format!("LIMIT_{}_HEADER", word.to_uppercase()), &format!("RateLimit-{word}"))
+    /// Weeks of a fixed length begin on Thursday.
+    fn calendar_units(&self) -> [Result<Option<CalendarUnit>>; 3] {
+        let days = [("Thursday", None), ("Monday", Some(CalendarUnit::Week))];
+        let week = self.choice("WEEK_RATE_LIMIT_RESET_DAY", &days).map(Option::flatten);
+        let month =
+            self.flag("USE_CALENDAR_MONTH_RATE_LIMIT").map(|is_on| is_on.then_some(CalendarUnit::Month));
+        let year = self.flag("USE_CALENDAR_YEAR_RATE_LIMIT").and_then(|is_on| {
+            let from_january = || self.choice("YEAR_RATE_LIMIT_START_MONTH", &[("January", ())]);
+            is_on.then(|| from_january().map(|_| CalendarUnit::Year)).transpose()
+        });
+        [week, month, year]
+    }
+
+    fn header_names(&self, prefix: &str) -> [String; 3] {
+        ["Limit", "Remaining", "Reset"].map(|word| {
+            self.text(&format!("{prefix}_{}_HEADER", word.to_uppercase()), &format!("RateLimit-{word}"))
                 .to_owned()
-        };
+        })
+    }
+
+    fn responses(&self) -> Result<ResponseOptions> {
         let mut options = ResponseOptions::default();
         options.shadow_mode = self.flag("SHADOW_MODE")?;
         options.quota_mode = self.flag("QUOTA_MODE")?;
         options.dynamic_metadata = self.flag("RESPONSE_DYNAMIC_METADATA")?;
-        options.headers =
-            self.flag("LIMIT_RESPONSE_HEADERS_ENABLED")?.then(|| ["Limit", "Remaining", "Reset"].map(header));
+        options.headers = self.flag("LIMIT_RESPONSE_HEADERS_ENABLED")?.then(|| self.header_names("LIMIT"));
         Ok(options)
     }
 
