@@ -92,6 +92,20 @@ fn moving_a_rule_to_the_shards_of_another_warns_of_new_counters() {
 }
 
 #[test]
+fn a_change_of_per_mentions_other_counters_only_if_the_keys_change() {
+    let domain = |per: &str| {
+        let text = format!("{{ domain: api, limits: [{{ name: r, per: {per}, limit: 5/day }}] }}");
+        rules::parse("f", &text, &DUMMY_KEY_SECRET).unwrap()
+    };
+    for (per, has_other_keys) in [("[from, dst]", false), ("[dst, src]", true), ("[src]", true)] {
+        let diff = DomainDiff::new("new.yaml".to_owned(), &domain(per), Some(&domain("[src, dst]")));
+        let text = domain_text(&diff);
+        assert!(text.contains("per: src, dst -> "), "{text}");
+        assert_eq!(text.contains("other counters"), has_other_keys, "{text}");
+    }
+}
+
+#[test]
 fn an_override_of_a_concurrency_rule_is_not_shown_as_a_rate() {
     let new = OLD.replace("limit: 5/min", "concurrency: 3").replace("limit: 50/min", "concurrency: 8");
     let text = to_text(&compared(&new), true);
