@@ -170,7 +170,7 @@ fn domain_text(domain: &DomainDiff) -> String {
                     // `shard_with` stores a rule's counters on another rule's shards.
                     if field.name == "shard_with" {
                         text.push_str("      it starts with new counters\n");
-                    } else if field.name == "per" {
+                    } else if field.name == "per" && domain.regrouped.contains(rule) {
                         text.push_str(
                             "      adding, removing or reordering attributes gives it other counters\n",
                         );

@@ -27,6 +27,8 @@ pub(super) struct DomainDiff {
     pub(super) changes: Vec<(String, Change)>,
     /// By wildcard descriptor of a ratelimit file. Its name keeps the `*`, which the name of its rule lacks.
     pub(super) wildcard_changes: Vec<(String, Field)>,
+    /// The rules whose change of `per` gives them other counters.
+    pub(super) regrouped: BTreeSet<String>,
     /// The number of identical rules.
     pub(super) unchanged: usize,
 }
@@ -68,10 +70,22 @@ impl DomainDiff {
         let gone = old_rules.values().filter(|rule| !new_rules.contains_key(&*rule.name));
         changes.extend(gone.map(|rule| (rule.name.to_string(), Change::Removed(summary(rule)))));
         changes.extend(changes_without_limit(ours, theirs));
+        let regrouped =
+            affected_rules(&old_rules, ours, has_other_keys).map(|rule| rule.name.to_string()).collect();
         let wildcard_changes = wildcard_changes(ours, theirs);
         let has_other_settings = settings(old).ne(settings(&ours.source));
         let (domain, is_new) = (ours.name.to_string(), theirs.is_none());
-        Self { domain, file, is_new, unified, has_other_settings, changes, wildcard_changes, unchanged }
+        Self {
+            domain,
+            file,
+            is_new,
+            unified,
+            has_other_settings,
+            changes,
+            wildcard_changes,
+            regrouped,
+            unchanged,
+        }
     }
 
     /// Whether applying the file would change nothing, not even a comment.
@@ -84,10 +98,7 @@ impl DomainDiff {
 pub(super) fn usage_warnings(old: &Domain, new: &Domain) -> Vec<String> {
     let old_rules = by_name(Some(old));
     let warning = |is_affected: fn(&Rule, &Rule) -> bool, effect: &str| {
-        let affected = new
-            .rules
-            .iter()
-            .filter(|rule| old_rules.get(&*rule.name).is_some_and(|old| is_affected(old, rule)));
+        let affected = affected_rules(&old_rules, new, is_affected);
         let names: Vec<_> = affected.map(|rule| format!("{}/{}", rule.domain, rule.name)).collect();
         (!names.is_empty()).then(|| format!("{}: {effect}", names.join(", ")))
     };
@@ -107,6 +118,15 @@ pub(super) fn usage_warnings(old: &Domain, new: &Domain) -> Vec<String> {
         "reservation_ttl is shorter for open slots too, so those that are not renewed that often no longer count",
     );
     [resharded, regrouped, shortened].into_iter().flatten().collect()
+}
+
+/// The rules of `new` that have an old version, for which `is_affected(old, new)` holds.
+fn affected_rules<'a>(
+    old_rules: &BTreeMap<&str, &Arc<Rule>>,
+    new: &'a Domain,
+    is_affected: fn(&Rule, &Rule) -> bool,
+) -> impl Iterator<Item = &'a Arc<Rule>> {
+    new.rules.iter().filter(move |rule| old_rules.get(&*rule.name).is_some_and(|old| is_affected(old, rule)))
 }
 
 /// A key consists of the values of `per` in their order, so only renaming attributes in place keeps it.
