@@ -115,6 +115,15 @@ async fn apply_warns_if_a_rule_gets_other_keys() {
 }
 
 #[tokio::test]
+async fn apply_does_not_warn_of_a_changed_scope_without_regions() {
+    let rules = |scope| format!("{{ domain: api, limits: [{{ name: r, scope: {scope}, limit: 5/day }}] }}");
+    let (node, file) = (TestNode::start(&rules("global")), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, rules("region")).unwrap();
+    let printed = admin_stderr(&node, &["rules", "apply", file.path().to_str().unwrap()]).unwrap();
+    assert!(!printed.contains("scope has changed"), "{printed}");
+}
+
+#[tokio::test]
 async fn an_override_names_one_customer_and_warns_if_it_frees_their_usage() {
     let node = TestNode::start(RULES);
     let set = |args: &str| {

@@ -95,6 +95,20 @@ async fn three_regions_answer_as_a_standalone_node_does() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn apply_warns_of_a_changed_scope_in_a_cluster_with_regions() {
+    let (regions, file) = (start().await, tempfile::NamedTempFile::new().unwrap());
+    let rules = [RULES, MORE_RULES].concat().replace("name: open,", "name: open, scope: region,");
+    std::fs::write(&file, rules).unwrap();
+    let args = ["rules", "apply", file.path().to_str().unwrap()];
+    let applied = tokio::task::block_in_place(|| regions.cluster.run_cli(0, &args));
+    let warnings = String::from_utf8_lossy(&applied.stderr);
+    assert!(
+        applied.status.success() && warnings.contains("warning: shop/open: scope has changed"),
+        "{applied:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_sides_of_a_partition_keep_serving_and_lose_no_usage_in_a_restart() {
     let mut regions = start().await;
     let (alone, majority) = (regions.cluster.http(0), regions.cluster.http(1));

@@ -173,6 +173,19 @@ fn only_a_shorter_lifetime_of_slots_gets_a_warning() {
 }
 
 #[test]
+fn a_switch_between_limit_and_concurrency_gets_a_warning() {
+    let [rate, slots] = ["limit: 5/day", "concurrency: 5"].map(|limit| {
+        let text = format!("{{ domain: api, limits: [{{ name: r, {limit} }}] }}");
+        rules::parse("f", &text, &DUMMY_KEY_SECRET).unwrap()
+    });
+    for (old, new) in [(&rate, &slots), (&slots, &rate)] {
+        let warnings = compare::usage_warnings(old, new).concat();
+        assert!(warnings.starts_with("api/r: switched between limit and concurrency"), "{warnings}");
+        assert!(compare::usage_warnings(old, old).is_empty());
+    }
+}
+
+#[test]
 fn shared_and_reordered_wildcards_are_listed_with_or_without_other_changes() {
     let (a, ab, c) = ("{ key: v, value: a* }", "{ key: v, value: ab* }", "{ key: v, value: c* }");
     let shared = "{ key: v, value: a*, share_threshold: true }";
