@@ -104,7 +104,21 @@ pub(in crate::commands) async fn domain_of(remote: &Remote, name: &str) -> Resul
 /// Warnings about the usage that applying `text` would lose. `None` if it cannot be compared with the server's rules.
 pub(super) async fn usage_warnings(remote: &Remote, file: &str, text: &str) -> Option<Vec<String>> {
     let ours = rules::parse(file, text, &DUMMY_KEY_SECRET).ok()?;
-    Some(compare::usage_warnings(&domain_of(remote, &ours.name).await.ok()??, &ours))
+    let theirs = domain_of(remote, &ours.name).await.ok()??;
+    let mut warnings = compare::usage_warnings(&theirs, &ours);
+    if let Some(warning) = compare::scope_warning(&theirs, &ours)
+        && has_regions(remote).await
+    {
+        warnings.push(warning);
+    }
+    Some(warnings)
+}
+
+/// Whether a node is in a region. Even a single region has its own counters. A standalone node has no members to report.
+async fn has_regions(remote: &Remote) -> bool {
+    let request = remote.request(pb::ClusterRequest::default());
+    let cluster = AdminClient::new(remote.channel.clone()).cluster(request).await;
+    cluster.is_ok_and(|cluster| cluster.get_ref().members.iter().any(|member| !member.region.is_empty()))
 }
 
 fn is_same(found: &Diff) -> bool {

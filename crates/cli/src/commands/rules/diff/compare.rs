@@ -96,12 +96,8 @@ impl DomainDiff {
 
 /// Warns of the changes after which usage no longer counts, although its rule stays.
 pub(super) fn usage_warnings(old: &Domain, new: &Domain) -> Vec<String> {
-    let old_rules = by_name(Some(old));
-    let warning = |is_affected: fn(&Rule, &Rule) -> bool, effect: &str| {
-        let affected = affected_rules(&old_rules, new, is_affected);
-        let names: Vec<_> = affected.map(|rule| format!("{}/{}", rule.domain, rule.name)).collect();
-        (!names.is_empty()).then(|| format!("{}: {effect}", names.join(", ")))
-    };
+    let warning =
+        |is_affected: fn(&Rule, &Rule) -> bool, effect: &str| warning_for(old, new, is_affected, effect);
     let resharded = warning(
         |old, new| old.shard_with() != new.shard_with(),
         "shard_with has changed, so the usage so far no longer counts; change it back to restore that usage",
@@ -111,13 +107,38 @@ pub(super) fn usage_warnings(old: &Domain, new: &Domain) -> Vec<String> {
         "per has other attributes or another order, so the usage so far no longer counts for the same keys; \
          change it back to restore that usage",
     );
+    let switched = warning(
+        |old, new| old.is_concurrency() != new.is_concurrency(),
+        "switched between limit and concurrency, so the usage so far no longer counts; \
+         change it back to restore that usage",
+    );
     let shortened = warning(
         |old, new| {
             old.is_concurrency() && new.is_concurrency() && new.reservation_ttl() < old.reservation_ttl()
         },
         "reservation_ttl is shorter for open slots too, so those that are not renewed that often no longer count",
     );
-    [resharded, regrouped, shortened].into_iter().flatten().collect()
+    [resharded, regrouped, switched, shortened].into_iter().flatten().collect()
+}
+
+/// Warns of changes of `scope`. They lose usage only in a cluster with regions.
+pub(super) fn scope_warning(old: &Domain, new: &Domain) -> Option<String> {
+    let effect =
+        "scope has changed, so the usage so far no longer counts; change it back to restore that usage";
+    warning_for(old, new, |old, new| old.scope != new.scope, effect)
+}
+
+/// Names the affected rules before the `effect`. `None` if there are none.
+fn warning_for(
+    old: &Domain,
+    new: &Domain,
+    is_affected: fn(&Rule, &Rule) -> bool,
+    effect: &str,
+) -> Option<String> {
+    let old_rules = by_name(Some(old));
+    let affected = affected_rules(&old_rules, new, is_affected);
+    let names: Vec<_> = affected.map(|rule| format!("{}/{}", rule.domain, rule.name)).collect();
+    (!names.is_empty()).then(|| format!("{}: {effect}", names.join(", ")))
 }
 
 /// The rules of `new` that have an old version, for which `is_affected(old, new)` holds.
