@@ -387,6 +387,32 @@ mod tests {
     }
 
     #[test]
+    fn a_lower_limit_inside_a_restricted_network_ends_with_the_later_of_the_two() {
+        let rules = "{ domain: api, limits: [{ name: r, per: [user], limit: 10/day }] }";
+        let with = |value, limit: &str, expires_at_ms| StoredOverride {
+            limit: limit.into(),
+            expires_at_ms,
+            ..nine_per_second(value)
+        };
+        for (network_limit, network_end, limit, end, expected) in [
+            ("blocked", Some(9), "5/day", Some(5), Some((Some(9), 10))),
+            ("blocked", Some(5), "5/day", Some(9), Some((Some(9), 10))),
+            ("4/day", Some(9), "5/day", Some(5), Some((Some(9), 10))),
+            ("blocked", None, "5/day", Some(5), None),
+            ("blocked", Some(9), "5/day", None, None),
+            ("blocked", Some(9), "20/day", Some(5), None),
+        ] {
+            let stored =
+                vec![with("192.0.2.0/24", network_limit, network_end), with("192.0.2.1", limit, end)];
+            let domain = domain(&StoredOverrides(stored).append_to(rules).unwrap());
+            let attributes = [Attribute { name: "user", value: b"192.0.2.1" }];
+            let matched = Rule::matched(&domain.rules[0], &attributes).unwrap();
+            let found = matched.rule.restriction(&matched.limit).map(|one| (one.end_ms(), one.next.n()));
+            assert_eq!(found, expected, "{limit} until {end:?} in {network_limit} until {network_end:?}");
+        }
+    }
+
+    #[test]
     fn a_block_of_an_ipv6_network_lasts_as_long_as_an_older_one_of_its_address() {
         let block = |value, expires_at_ms| StoredOverride {
             limit: "blocked".into(),
