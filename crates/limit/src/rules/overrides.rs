@@ -147,7 +147,7 @@ fn add_stored(
         let beneath = target.override_so_far(&values, collected, normalizers);
         let next = beneath.map_or(&target.parsed.limit, Arc::as_ref);
         let restriction = Restriction::new(&limit, next, stored.expires_at_ms)
-            .or_else(|| collected.exact.restriction(beneath?)?.under_block(&limit, stored.expires_at_ms));
+            .or_else(|| collected.exact.restriction(beneath?)?.under(&limit, stored.expires_at_ms));
         let setting = restriction.map_or(Setting::RateOrCapacity(limit), Setting::Restriction);
         target.add(&values, setting, Origin::Api { position }, collected, normalizers);
     }

@@ -31,10 +31,10 @@ impl Restriction {
         })
     }
 
-    /// The restriction of a second block above this one, which lasts until both have ended.
-    pub(super) fn under_block(&self, limit: &Limit, end_ms: Option<u64>) -> Option<Self> {
+    /// The restriction of an override above this one that is no stricter than it. It lasts until both have ended.
+    pub(super) fn under(&self, limit: &Limit, end_ms: Option<u64>) -> Option<Self> {
         let end_ms = self.end_ms.zip(end_ms).map(|(own, other)| own.max(other));
-        Self::new(limit, &self.next, end_ms).filter(|_| is_blocked(limit) && is_blocked(&self.limit))
+        Self::new(limit, &self.next, end_ms)
     }
 
     /// The Unix time in milliseconds at which it expires, if it does.
