@@ -157,7 +157,7 @@ mod tests {
     use std::thread::{self, ThreadId};
 
     use leasehold_limit::KeySecret;
-    use leasehold_limit::rules::{RuleBook, parse};
+    use leasehold_limit::rules::{RuleBook, StoredOverride, StoredOverrides, parse};
     use leasehold_model::RulesVersion;
     use tokio::time::sleep;
 
@@ -203,6 +203,36 @@ mod tests {
             let name = format!("d{index}");
             let has_old_file = |rules: &Arc<Active<()>>| rules.book.domains[&*name].source.contains("old");
             assert!(history.replaced().iter().any(has_old_file), "{name}");
+        }
+    }
+
+    /// The ten domains with their new files. The last has a stored override for each of `users`.
+    fn with_overrides(version: u64, users: &[&str]) -> Arc<Active<()>> {
+        let read = |text: &str| parse("rules.yaml", text, &KeySecret::new([1; 16])).expect("valid rules");
+        let domains = (0..10).map(|index| {
+            let text = format!("domain: d{index}\nlimits: [{{ name: new, limit: 1/s }}]\n");
+            let (domain, mut stored) = (read(&text), StoredOverrides::default());
+            for &user in users.iter().filter(|_| index == 9) {
+                let values = [("user".to_owned(), user.to_owned())];
+                stored.set(&domain, StoredOverride::new("new".to_owned(), values.into(), "9/s".to_owned()));
+            }
+            (index.to_string(), read(&stored.append_to(&text).expect("few overrides")))
+        });
+        let book = RuleBook::new(RulesVersion(version), domains.collect()).expect("different domains");
+        Arc::new(Active { book: Arc::new(book), meters: (), region: None })
+    }
+
+    #[test]
+    fn the_set_before_overrides_is_kept_when_many_domains_have_just_changed() {
+        let history = RuleHistory::default();
+        for changed in 0..=10 {
+            history.activate(during_a_change(changed));
+        }
+        let users = ["a", "b", "c", "d", "e", "f"];
+        for (version, count) in (11..).zip(1..=users.len()) {
+            history.activate(with_overrides(version, &users[..count]));
+            let versions: Vec<_> = history.replaced().iter().map(|rules| rules.book.version.0).collect();
+            assert!(versions.contains(&10) && versions.contains(&0), "{count} overrides: {versions:?}");
         }
     }
 
