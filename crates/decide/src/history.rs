@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use leasehold_limit::rules::Domain;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
@@ -109,28 +110,41 @@ fn trim<M: Send + Sync + 'static>(replaced: &mut Replaced<M>) {
 
 /// Removes a set whose files are all in the sets beside it, or else the oldest.
 fn remove_least_useful<M>(replaced: &mut Replaced<M>) -> Option<Kept<M>> {
-    let has_files_in = |index: usize, others: &[usize]| {
-        replaced[index].1.book.domains.values().all(|domain| {
-            let mut same_domain =
-                others.iter().filter_map(|&at| replaced[at].1.book.domains.get(&domain.name));
-            same_domain.any(|other| other.written_source() == domain.written_source())
-        })
-    };
+    let has_files_in =
+        |index: usize, others: &[usize]| has_texts_in(replaced, index, others, Domain::written_source);
+    let is_redundant =
+        |&index: &usize| has_texts_in(replaced, index, &[index - 1, index + 1], |domain| &domain.source);
     let oldest = replaced.len() - 1;
     let is_inside_run =
         |&index: &usize| has_files_in(index, &[index - 1]) && has_files_in(index, &[index + 1]);
     if let Some(index) = (RECENT..oldest).chain((1..RECENT).rev()).find(is_inside_run) {
         // Each stored override makes a new set. The two ends of such a run have a key's counters before and after its override.
         merge_into_older(replaced, index)
+    } else if let Some(index) = (1..oldest).rfind(is_redundant) {
+        // Applying a folder makes a set for each domain. The neighbours have its overrides too, so no retry needs it.
+        merge_into_older(replaced, index)
     } else if let Some(index) = (1..=oldest).rfind(|&index| has_files_in(index, &[index - 1])) {
         // An override seldom changes a request's counters, so it matters less than a file.
         replaced.remove(index)
     } else if let Some(index) = (1..oldest).rfind(|&index| has_files_in(index, &[index - 1, index + 1])) {
-        // Applying a folder makes a set for each domain.
+        // Its files remain, although with other overrides.
         merge_into_older(replaced, index)
     } else {
         replaced.pop_back()
     }
+}
+
+/// Whether each domain of the set at `index` has the same `text` in one of the `others`.
+fn has_texts_in<M>(
+    replaced: &Replaced<M>,
+    index: usize,
+    others: &[usize],
+    text: fn(&Domain) -> &str,
+) -> bool {
+    replaced[index].1.book.domains.values().all(|domain| {
+        let mut same_domain = others.iter().filter_map(|&at| replaced[at].1.book.domains.get(&domain.name));
+        same_domain.any(|other| text(other) == text(domain))
+    })
 }
 
 /// Removes a set, whose older neighbour must then last as long as it would have.
