@@ -39,6 +39,7 @@ paths:
     post:
       operationId: peek
       summary: Ask whether one more request would pass
+      description: Send no `cost`.
       parameters:
         - { $ref: "#/components/parameters/Timeout" }
       requestBody:
