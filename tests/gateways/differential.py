@@ -52,16 +52,24 @@ def descriptors(rng: random.Random, depth: int) -> list[Any]:
 
 
 def request(rng: random.Random) -> object:
+    mode = rng.choice(["DEFAULT", "DEFAULT", "CHECK_AND_CONSUME", "CHECK", "CONSUME"])
+
     def descriptor() -> object:
         entries = [
             {"key": rng.choice(KEYS), "value": rng.choice(["x", "y1", "y2", "z"])} for _ in range(rng.choice([1, 1, 2]))
         ]
-        return {"entries": entries, **({"hitsAddend": rng.randrange(4)} if rng.random() < 0.2 else {})}
+        optional = {
+            "hitsAddend": rng.randrange(4),
+            "isNegativeHits": mode != "CHECK",
+            # No file has this unit, so the original has a separate counter for it too.
+            "limit": {"requestsPerUnit": 4, "unit": "DAY"},
+        }
+        return {"entries": entries, **{name: value for name, value in optional.items() if rng.random() < 0.15}}
 
     return {
         "domain": f"d{rng.randrange(DOMAINS)}",
         "hitsAddend": rng.randrange(4),
-        "quotaMode": rng.choice(["DEFAULT", "DEFAULT", "CHECK_AND_CONSUME", "CHECK", "CONSUME"]),
+        "quotaMode": mode,
         "descriptors": [descriptor() for _ in range(rng.randint(1, 3))],
     }
 
@@ -79,7 +87,8 @@ def without_moment(fields: dict[str, Any]) -> dict[str, Any]:
 
 def answer(address: str, body: object) -> object:
     code, text = fetch(address, "/json", body)
-    return code, json.loads(text, object_hook=without_moment)
+    # Go's protobuf library varies the spaces in its text format.
+    return code, json.loads(text.replace("  ", " "), object_hook=without_moment)
 
 
 def compare(lab: Lab, rng: random.Random, mode: str) -> int:

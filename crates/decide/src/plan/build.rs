@@ -396,7 +396,7 @@ fn overridden(
     matches: Vec<Matched>,
 ) -> Vec<Matched> {
     let replaces_exact = matches.iter().any(|matched| matched.rule.is_exact());
-    let replaces_quota = matches.iter().any(|matched| matched.rule.quota_mode());
+    let replaced = matches.first().map(|matched| Arc::clone(&matched.rule));
     let mut post_paid: Vec<_> = matches.into_iter().filter(|matched| matched.rule.post_paid()).collect();
     // If several post-paid rules match, the sent limit is meant for those with the same period.
     let has_period = |matched: &Matched| matched.limit.period() == limit.period();
@@ -430,7 +430,7 @@ fn overridden(
             .any(|rule| matches!(Rule::explain(rule, &descriptor.attributes), Err(Mismatch::Unlimited)));
     // Under `caller_limit`, its `lease: never` leaves write-behind on.
     let options = domain.override_options().with_caller_limit(!replaces_exact).with_post_paid(is_post_paid);
-    let options = if replaces_quota { options.in_quota_mode() } else { options };
+    let options = if let Some(rule) = replaced { options.replacing(&rule) } else { options };
     let rule = Rule { options, ..domain.bare_rule(keys, Arc::clone(&limit)) };
     post_paid.insert(0, Matched { rule: Arc::new(rule), limit, escrow: None, key: Some(key.finish()) });
     post_paid

@@ -14,7 +14,7 @@ use super::overrides::OverrideTable;
 use super::quota_fields::QuotaFields;
 use super::ratelimit::{RatelimitRule, Tree};
 use super::since::ChangeTimes;
-use super::{Domain, OnUnavailable, Predicate, Rule, RuleError, Scope};
+use super::{Domain, OnUnavailable, Predicate, Rule, RuleError, Scope, is_unlimited};
 use crate::{Algorithm, Consistency, Limit};
 
 /// The first feature level whose programs read the whole rule language.
@@ -84,10 +84,12 @@ impl RuleOptions {
         self
     }
 
-    /// Sets [`Rule::quota_mode`], for a limit that is sent with a request under an envoyproxy/ratelimit file.
+    /// For a limit that is sent with a request. It is in [quota mode](Rule::quota_mode) if the file says so of the rule that it
+    /// replaces, even an unlimited one.
     #[must_use]
-    pub fn in_quota_mode(self) -> Self {
-        Self { ratelimit: self.ratelimit.map(|settings| Arc::new(settings.sent_in_quota_mode())), ..self }
+    pub fn replacing(self, rule: &Rule) -> Self {
+        let quota = rule.ratelimit().filter(|settings| settings.quota_mode());
+        Self { ratelimit: quota.map(|settings| Arc::new(settings.of_sent_limit())).or(self.ratelimit), ..self }
     }
 }
 
@@ -165,7 +167,7 @@ impl Rule {
     /// Whether this rule refuses a request only when all of the request's quota-mode rules do.
     #[must_use]
     pub fn quota_mode(&self) -> bool {
-        self.ratelimit().is_some_and(RatelimitRule::quota_mode)
+        self.ratelimit().is_some_and(RatelimitRule::quota_mode) && !is_unlimited(&self.limit)
     }
 }
 

@@ -87,8 +87,8 @@ impl RatelimitRule {
         self.quota_mode
     }
 
-    pub(super) fn sent_in_quota_mode(&self) -> Self {
-        Self { quota_mode: true, declares_failure_mode: self.declares_failure_mode, ..Self::default() }
+    pub(super) fn of_sent_limit(&self) -> Self {
+        Self { quota_mode: self.quota_mode, declares_failure_mode: self.declares_failure_mode, ..Self::default() }
     }
 
     pub(super) fn matched(&self, rule: &Arc<Rule>, entries: &[Attribute<'_>]) -> Option<Matched> {

@@ -248,7 +248,7 @@ proptest! {
 fn an_unavailable_limit_of_a_ratelimit_file_fails_the_call_unless_it_is_in_shadow_mode() {
     for shadow in [false, true] {
         let file = format!(
-            "{{ domain: api, descriptors: [{{ key: ip, shadow_mode: {shadow}, rate_limit: {{ unit: day }} }}] }}"
+            "{{ domain: api, descriptors: [{{ key: ip, shadow_mode: {shadow}, rate_limit: {{ unit: day, requests_per_unit: 1 }} }}] }}"
         );
         let secret = leasehold_limit::KeySecret::new([1; 16]);
         let domain = leasehold_limit::rules::parse("api.yaml", &file, &secret).unwrap();

@@ -14,7 +14,7 @@ use crate::rules::error::{Position, Report, quoted};
 use crate::rules::fields::{
     BOOL, Fields, expect_list, expect_one_of, expect_text, expect_whole_number, is_domain_name,
 };
-use crate::rules::limit_fields::{is_unlimited, unlimited, window};
+use crate::rules::limit_fields::{unlimited, window};
 use crate::rules::options::{Lookup, positions_by_name};
 use crate::rules::rate::spelling;
 use crate::rules::rule::{FAILURE_MODES, FailureMode};
@@ -296,7 +296,7 @@ fn read_leaf<'n>(
     let settings = RatelimitRule {
         name: name.into(),
         replaces,
-        quota_mode: quota_mode && !is_unlimited(&limit),
+        quota_mode,
         metadata: metadata_map(metadata.unwrap_or_default()),
         ..RatelimitRule::default()
     };
