@@ -14,7 +14,8 @@ VARIABLES = """
 CONFIG_TYPE=GRPC_XDS_SOTW CONFIG_GRPC_XDS_SERVER_URL=localhost:18001 CONFIG_GRPC_XDS_NODE_ID=envoy-ratelimit
 CONFIG_GRPC_XDS_SERVER_USE_TLS=true CONFIG_GRPC_XDS_SERVER_TLS_CACERT=ca.crt FORCE_START_WITHOUT_INITIAL_CONFIG=true
 CONFIG_GRPC_XDS_CLIENT_TLS_CERT=tls.crt CONFIG_GRPC_XDS_CLIENT_TLS_KEY=tls.key
-GRPC_SERVER_USE_TLS=true GRPC_SERVER_TLS_CERT=tls.crt GRPC_SERVER_TLS_KEY=tls.key GRPC_SERVER_TLS_CA_CERT=ca.crt
+GRPC_SERVER_USE_TLS=true GRPC_SERVER_TLS_CERT=tls.crt GRPC_SERVER_TLS_KEY=tls.key
+GRPC_CLIENT_TLS_CACERT=ca.crt GRPC_CLIENT_TLS_SAN=*.envoy-gateway-system
 RUNTIME_ROOT=/data REDIS_URL=unused:6379 DEBUG_PORT=0 LEASEHOLD_UPSTREAM=127.0.0.1:7600 GRPC_MAX_CONNECTION_AGE=300ms
 """
 ENVOY_TLS = """\
@@ -25,6 +26,7 @@ ENVOY_TLS = """\
         "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext
         common_tls_context:
           tls_params: { tls_maximum_protocol_version: TLSv1_3 }
+          tls_certificates: [{ certificate_chain: { filename: envoy.crt }, private_key: { filename: envoy.key } }]
           validation_context: { trusted_ca: { filename: ca.crt } }
 """
 
@@ -38,7 +40,8 @@ def issue(name: str, host: str = "") -> None:
 
 
 def start_replica(lab: Lab, host: str, **more: str) -> None:
-    lab.spawn(host, "env", *VARIABLES.split(), LEASEHOLD, "ratelimit", HOST=host, GRPC_HOST=host, **more)
+    variables = VARIABLES.split() + [f"{name}={value}" for name, value in more.items()]
+    lab.spawn(host, "env", *variables, LEASEHOLD, "ratelimit", HOST=host, GRPC_HOST=host)
     wait("healthy without rules", is_up, f"{host}:8080")
 
 
@@ -94,14 +97,9 @@ def check_rules(lab: Lab) -> None:
 
 def check_certificates(lab: Lab) -> None:
     issue("tls", "renewed")
-    wait("the renewed certificate", speaks_http2, "127.0.0.2", "renewed")
-    start_replica(
-        lab,
-        "127.0.0.4",
-        GRPC_CLIENT_TLS_CACERT="ca.crt",
-        GRPC_CLIENT_TLS_SAN="localhost",
-        CONFIG_GRPC_XDS_SERVER_TLS_SAN="other",
-    )
+    wait("the renewed certificate", speaks_http2, "127.0.0.2", "renewed", "envoy")
+    assert not speaks_http2("127.0.0.2", "renewed", "xds")
+    start_replica(lab, "127.0.0.4", GRPC_CLIENT_TLS_SAN="localhost", CONFIG_GRPC_XDS_SERVER_TLS_SAN="other")
     assert [speaks_http2("127.0.0.4", "renewed", name) for name in ("xds", "tls", "")] == [True, False, False]
     wait("the refusal of the xDS server's name", lambda: "not valid for name" in lab.log("127.0.0.4"))
     print("ok: certificates are reloaded, and names are verified")
@@ -109,7 +107,8 @@ def check_certificates(lab: Lab) -> None:
 
 def main() -> None:
     with open_lab() as lab:
-        for name, host in ("ca", ""), ("xds", "localhost"), ("tls", "*.envoy-gateway-system"):
+        wildcard = "*.envoy-gateway-system"
+        for name, host in ("ca", ""), ("xds", "localhost"), ("tls", wildcard), ("envoy", wildcard):
             issue(name, host)
         for replica in REPLICAS:
             start_replica(lab, replica.split(":")[0])

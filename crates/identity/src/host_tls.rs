@@ -12,7 +12,7 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::client::verify_server_name;
 use rustls::crypto::ring;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -24,6 +24,7 @@ use tower_service::Service;
 use crate::connector::{Connecting, dial, host};
 use crate::credentials::{certificates, chain, key, key_error, pem_error};
 use crate::failure::{FailureCallback, PendingHandshake};
+use crate::verify::lists_dns_name;
 use crate::{
     Callee, ClientStream, HandshakeError, HandshakeFailure, ListenerKind, Part as PemFile, Pem, PemError,
     ServerStream,
@@ -84,7 +85,7 @@ impl HostAcceptor {
         };
         let accepted = TlsAcceptor::from(self.config.load_full()).accept(stream).await;
         let result = accepted.map_err(HandshakeError::Io).and_then(|stream| match &self.client_name {
-            Some(name) if verify_client_name(&stream, name).is_none() => {
+            Some(name) if !client_certificate(&stream).is_some_and(|client| is_valid_for(client, name)) => {
                 // `NotMeant`: this listener does not accept the peer's identity.
                 Err(HandshakeError::NotMeant(format!("its certificate is not valid for {name}")))
             }
@@ -95,9 +96,17 @@ impl HostAcceptor {
     }
 }
 
-fn verify_client_name<S>(stream: &ServerStream<S>, name: &str) -> Option<()> {
-    let certificate = ParsedCertificate::try_from(stream.get_ref().1.peer_certificates()?.first()?).ok()?;
-    verify_server_name(&certificate, &ServerName::try_from(name).ok()?).ok()
+fn client_certificate<S>(stream: &ServerStream<S>) -> Option<&CertificateDer<'static>> {
+    stream.get_ref().1.peer_certificates()?.first()
+}
+
+/// `name` may itself be a wildcard, as Envoy Gateway's is. The certificate must then list that very name.
+fn is_valid_for(certificate: &CertificateDer<'_>, name: &str) -> bool {
+    match (ServerName::try_from(name), ParsedCertificate::try_from(certificate)) {
+        (Ok(name), Ok(parsed)) => verify_server_name(&parsed, &name).is_ok(),
+        (Err(_), _) => lists_dns_name(certificate, name),
+        (_, Err(_)) => false,
+    }
 }
 
 fn server_config(pem: &Pem) -> Result<Arc<ServerConfig>, PemError> {
@@ -176,5 +185,26 @@ impl fmt::Debug for HostAcceptor {
 impl fmt::Debug for HostConnector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HostConnector").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_name_matches_only_a_certificate_with_that_wildcard() {
+        for (listed, name, expected) in [
+            ("*.gateways", "*.gateways", true),
+            ("*.Gateways", "*.gateways", true),
+            ("*.other", "*.gateways", false),
+            ("envoy.gateways", "*.gateways", false),
+            ("envoy.gateways", "envoy.gateways", true),
+            ("*.example.com", "envoy.example.com", true),
+            ("*.example.com", "example.com", false),
+        ] {
+            let issued = rcgen::generate_simple_self_signed([listed.to_owned()]).unwrap();
+            assert_eq!(is_valid_for(issued.cert.der(), name), expected, "{listed} for {name}");
+        }
     }
 }

@@ -68,6 +68,14 @@ pub(crate) fn uri_of(certificate: &CertificateDer<'_>, scheme: &str) -> Option<S
     uris.find_map(|uri| uri.strip_prefix(scheme).map(str::to_owned))
 }
 
+/// Whether one of the certificate's DNS names is spelled as `name`, in any case.
+pub(crate) fn lists_dns_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
+    let names = parsed.subject_alternative_name().ok().flatten();
+    let mut names = names.iter().flat_map(|names| &names.value.general_names);
+    names.any(|listed| matches!(listed, GeneralName::DNSName(listed) if listed.eq_ignore_ascii_case(name)))
+}
+
 /// Whether the certificate is for this raw public key.
 pub(crate) fn has_public_key(certificate: &CertificateDer<'_>, key: &[u8]) -> bool {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
