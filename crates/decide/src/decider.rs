@@ -32,7 +32,7 @@ pub trait Decider: Send + Sync + 'static {
             if options.reports_or_refunds() {
                 return Err(bounds::invalid("cost", "this server takes no reports or refunds; send a check"));
             }
-            if !options.caller_limits.is_empty() {
+            if !options.caller_limits.is_empty() || options.step.is_some() {
                 return Err(only_plain_checks_error());
             }
             self.check(request, options.budget_left()).await

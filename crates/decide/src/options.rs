@@ -44,7 +44,7 @@ pub enum Hits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Step {
-    /// Has no costs, and counts as the request's decision in metrics.
+    /// Says whether its hits would fit, and charges nothing. It counts as the request's decision in metrics.
     Check,
     /// Its hits are usage under every rule.
     Consume,

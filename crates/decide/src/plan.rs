@@ -5,6 +5,7 @@ mod caller_limits;
 mod fallback;
 mod holds;
 mod same_counter;
+mod steps;
 
 use std::borrow::Cow;
 use std::mem;
@@ -23,7 +24,7 @@ use smallvec::SmallVec;
 use self::same_counter::SharedDemand;
 use crate::batch_order::CounterUse;
 use crate::best_effort::BestEffortDemand;
-use crate::{LeaseSettings, LocalReply, Proposal};
+use crate::{LeaseSettings, LocalReply, Proposal, Step};
 // This `Planner` builds a request's plan. It is unrelated to the one that moves replicas.
 pub(crate) use build::{Planner, with_commit_mode};
 pub(crate) use caller_limits::CallerLimits;
@@ -65,6 +66,7 @@ pub(crate) struct Plan {
     best_effort_demands: Vec<(AnswerPosition, BestEffortDemand)>,
     /// A `best_effort` counter or a block refuses the request, which no outcome shows yet.
     refused: bool,
+    step: Option<Step>,
     /// Some limit is strict, so a denial may be provisional while it waits for other regions.
     is_strict: bool,
     /// The digest of the whole request, if it has an id and the demands are only some of it.
@@ -158,10 +160,12 @@ impl Plan {
         self.limits.iter().any(|spec| spec.limit.operation().is_report_or_refund())
     }
 
-    /// Whether the request is refused regardless of the pending demands.
+    /// Whether the request is refused regardless of the pending demands. A dry run counts as refused, and so charges nothing.
     pub(crate) fn is_refused(&self) -> bool {
         let is_pending = |indices| self.answer_positions.iter().any(|position| position.indices() == indices);
-        self.refused || self.answers().any(|(indices, answer)| answer.violated() && !is_pending(indices))
+        self.refused
+            || self.is_dry_run()
+            || self.answers().any(|(indices, answer)| answer.violated() && !is_pending(indices))
     }
 
     /// Whether deciding it takes a command that carries the request's id, and not only a preview.
@@ -170,9 +174,9 @@ impl Plan {
         !self.only_peeks() && (!self.is_refused() || self.demands.iter().any(is_unconditional))
     }
 
-    /// Whether no limit is violated so far: none but shadow rules has refused.
+    /// Whether no limit is violated so far: none but shadow rules has refused. Never true of a dry run.
     pub(crate) fn is_admitted(&self) -> bool {
-        !self.refused && !self.answers().any(|(_, answer)| answer.violated())
+        !self.refused && !self.is_dry_run() && !self.answers().any(|(_, answer)| answer.violated())
     }
 
     /// Refuses it before its owners are asked, so that they charge nothing.

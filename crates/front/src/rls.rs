@@ -11,14 +11,13 @@
 //! A decided request has one status for each descriptor: Envoy builds its `x-ratelimit-*` headers from them.
 
 pub mod emulation;
-mod peek;
 mod server;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::{CheckOptions, Hits, Step};
-use leasehold_limit::check::Request;
+use leasehold_limit::check::{Request, RuleAnswer};
 use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_response::Code;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_server::{
@@ -106,33 +105,38 @@ impl<D: Decider> RlsService<D> {
             .in_step(step)
             .exact_counts(spares_other_limits || step.is_some())
             .may_reset(self.allows_reset && may_reset(extensions));
-        let peek = (step == Some(Step::Check)).then(|| Box::new(peek::of(&request)));
-        let mut answer = match self.decider.check_with(peek.as_deref().unwrap_or(&request), options).await {
+        let answer = match self.decider.check_with(&request, options).await {
             Err(CheckError::Invalid { field, message }) if field == "descriptors" => {
                 return Ok(too_large(&message, extensions));
             }
             answer => answer?,
         };
-        if peek.is_some() {
-            peek::refuse_excess(&mut answer, &request);
-        }
         crate::emulation::respond(call, &request, &answer, extensions)
     }
 
     /// If some descriptors are about to exceed their limit, sets the cost of the others to zero. As in envoyproxy/ratelimit,
     /// this read and the later count are not atomic. A failed read changes nothing.
     async fn spare_other_limits(&self, request: &mut Request<'_>, hits: &[Hits], options: CheckOptions<'_>) {
-        let peek = peek::of(request);
+        let mut peek = request.clone();
+        peek.descriptors.iter_mut().for_each(|descriptor| descriptor.cost = 0);
         let Ok(before) = self.decider.check_with(&peek, options).await else { return };
         let descriptors = request.descriptors.iter_mut().zip(&before.descriptors).zip(hits);
         let counted = descriptors.filter(|(_, hits)| **hits != Hits::Negative).map(|(pair, _)| pair);
         let (over, within): (Vec<_>, Vec<_>) = counted.partition(|(descriptor, before)| {
-            before.matched.first().is_some_and(|limit| peek::exceeds_ratelimit(limit, descriptor.cost))
+            before.matched.first().is_some_and(|limit| would_exceed(limit, descriptor.cost))
         });
         if !over.is_empty() {
             within.into_iter().for_each(|(descriptor, _)| descriptor.cost = 0);
         }
     }
+}
+
+/// Whether `cost` does not fit into what a peek found left of an envoyproxy/ratelimit limit.
+fn would_exceed(peeked: &RuleAnswer, cost: u64) -> bool {
+    // A peek at an unused limit of 0 may carry no decision.
+    let (allowed, remaining) =
+        peeked.decision().map_or((true, peeked.limit.n()), |left| (left.allowed, left.remaining));
+    peeked.rule.ratelimit().is_some() && (!allowed || remaining < cost)
 }
 
 /// Which of a request's two calls this is, if it has two.

@@ -20,7 +20,7 @@ use crate::batch_order::Turn;
 use crate::deadline::{Deadline, decision_budget};
 use crate::plan::{Plan, Planner};
 use crate::shaping::WaitBound;
-use crate::{Active, Authority, BatchOrder, CheckError, CheckOptions, Host, bounds, shaping};
+use crate::{Active, Authority, BatchOrder, CheckError, CheckOptions, Host, Step, bounds, shaping};
 
 /// The most that a peek at a local copy can delay an answer, while its shard has no leader.
 const LOCAL_COPY_TIMEOUT: Duration = Duration::from_millis(50);
@@ -136,8 +136,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
             None => options.budget_left().map(decision_budget),
             Some(patience) => Some(options.budget.map_or(patience, decision_budget).saturating_sub(waited)),
         };
-        let shaper_delay_max =
-            options.proxy_timeout.map(|timeout| decision_budget(timeout).saturating_sub(waited));
+        // A request whose hits are consumed has been served.
+        let delaying_proxy = options.proxy_timeout.filter(|_| options.step != Some(Step::Consume));
+        let shaper_delay_max = delaying_proxy.map(|timeout| decision_budget(timeout).saturating_sub(waited));
         let wait_bound =
             shaper_delay_max.map(|timeout| self.delayed.wait_bound(timeout, options.delayed_answers_max));
         Timing { started, deadline: Deadline::within(started, timeout), shaper_delay_max, wait_bound }
@@ -254,7 +255,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
             Ok(PlanStatus::Unreachable)
         } else if self.charge_if_overdue(planner, plan, deadline) {
             Ok(PlanStatus::Done)
-        } else if plan.has_best_effort() && self.may_be_charged_in_part(plan, deadline) && !plan.only_peeks()
+        } else if plan.has_best_effort()
+            && self.may_be_charged_in_part(plan, deadline)
+            && !plan.only_peeks()
+            && !plan.is_dry_run()
         {
             Box::pin(self.decide_beside_best_effort(planner, plan, deadline)).await
         } else {
@@ -298,6 +302,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         if must_be_retried {
             return Err(overloaded("the usage may not have been recorded; retry with the same request_id"));
+        }
+        if plan.is_dry_run() {
+            plan.refuse_excess_hits(planner.request);
         }
         let mut answer = plan.into_answer();
         self.show_ends_of_restrictions(planner, &mut answer);

@@ -253,8 +253,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
     /// The plan of a request that no owner decides.
     pub(super) fn plan_without_owners(&self, planner: &Planner<'_>) -> Result<Plan, CheckError> {
         let mut plan = planner.plan()?;
-        if plan.has_reserve() && !plan.is_refused() {
-            let charge = !self.is_refused_by_best_effort(&plan);
+        if plan.has_reserve() && (!plan.is_refused() || plan.is_dry_run()) {
+            let charge = !plan.is_dry_run() && !self.is_refused_by_best_effort(&plan);
             self.spend_reserve(&mut plan, planner.request, planner.request.request_id, charge);
         }
         Ok(plan)
@@ -275,7 +275,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
     /// A retry gets the decisions that admitted its first attempt.
     fn spend_reserve(&self, plan: &mut Plan, request: &Request<'_>, id: Option<RequestId>, charge: bool) {
         let Some(active) = plan.has_reserve().then(|| self.host.active()).flatten() else { return };
-        let (acquire, limits) = (plan.as_reserve_demands(), plan.reserve_limits(&active.book, request));
+        let (mut acquire, limits) = (plan.as_reserve_demands(), plan.reserve_limits(&active.book, request));
+        if plan.is_consumption() {
+            let peeks = self.authority.preview_stand_in(&acquire, &limits, plan.terms());
+            plan.take_what_is_left(&mut acquire, &peeks);
+        }
         let decide = if charge { A::stand_in } else { A::preview_stand_in };
         let decide = || decide(&self.authority, &acquire, &limits, plan.terms());
         let decisions = id.map_or_else(decide, |id| {

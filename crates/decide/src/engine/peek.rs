@@ -1,4 +1,4 @@
-//! Decides requests that charge nothing: peeks, and those that are already refused.
+//! Decides requests that charge nothing: peeks, dry runs, and those that are already refused.
 //!
 //! A peek predicts a check of cost 1, which at the domain's key limit may find no room for a new counter.
 
@@ -36,7 +36,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if !plan.only_peeks() {
             return match self.preview_refused(plan, deadline).await {
                 // An error could fail open.
-                Err(error) if !plan.is_refused() => Err(error),
+                Err(error) if !plan.is_refused() || plan.is_dry_run() => Err(error),
+                Ok(()) if plan.is_dry_run() && plan.is_undecided() => Ok(PlanStatus::Unreachable),
                 Ok(()) | Err(_) => Ok(PlanStatus::Done),
             };
         }

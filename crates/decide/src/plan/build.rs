@@ -108,7 +108,7 @@ impl Planner<'_> {
         let goes_home = self.request.request_id.is_some()
             && (id_needs_home_region(self.region, deciding) || is_strict_reservation());
         let copy_choice = if goes_home { CopyChoice::Home } else { copy_choice };
-        let mut plan = Plan { rules_version: self.book.version, ..Plan::default() };
+        let mut plan = Plan { rules_version: self.book.version, step: self.options.step, ..Plan::default() };
         plan.descriptors.reserve_exact(descriptors.len());
         let mut counters = 0;
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
@@ -123,6 +123,8 @@ impl Planner<'_> {
                 let hold = nonce.map(|nonce| hold_number(nonce, descriptor));
                 // Only a reservation can release a concurrency slot, so nothing else takes one.
                 let cost = if is_concurrency { hold.is_some().into() } else { sent.cost };
+                // A dry run of hits that always count would show them as used.
+                let cost = if plan.is_dry_run() && matched.rule.ratelimit().is_some() { 0 } else { cost };
                 let position = AnswerPosition { descriptor, match_index: answers.len(), cost, hold };
                 let copy_choice = if is_concurrency && position.is_peek() && !goes_home {
                     CopyChoice::Local
@@ -220,8 +222,8 @@ impl Planner<'_> {
             position.cost = position.cost.min(overdraft_max(&limit));
         }
         let is_files_own_limit = self.request.descriptors[position.descriptor].limit_override.is_none();
-        let lease = if position.hold.is_some() {
-            // A hold and its charge must be in one command.
+        let lease = if position.hold.is_some() || plan.is_dry_run() {
+            // A hold and its charge must be in one command. A lease knows nothing of reported usage.
             Lease::Never
         } else if operation == Operation::Count
             && is_files_own_limit
@@ -290,13 +292,15 @@ impl Planner<'_> {
         if hits == Some(Hits::Negative) {
             return Some(Usage::Refund);
         }
-        let is_envoy_usage = if self.options.step == Some(Step::Consume) {
+        let is_envoy_usage = match self.options.step {
+            Some(Step::Check) => false,
             // The hits of a ratelimit file always count.
-            cost > 0 && rule.ratelimit().is_none()
-        } else {
+            Some(Step::Consume) => cost > 0 && rule.ratelimit().is_none(),
             // Envoy then sends usage as ordinary hits when the stream ends.
-            rule.post_paid()
-                && ((hits == Some(Hits::OfDescriptor) && cost > 0) || (hits.is_some() && cost > 1))
+            None => {
+                rule.post_paid()
+                    && ((hits == Some(Hits::OfDescriptor) && cost > 0) || (hits.is_some() && cost > 1))
+            }
         };
         self.options.report_or_refund.or(is_envoy_usage.then_some(Usage::Report))
     }

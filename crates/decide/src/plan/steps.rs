@@ -1,0 +1,51 @@
+//! The parts of a plan that are particular to Envoy's two [steps](Step). The first is a *dry run*.
+
+use leasehold_limit::check::{Outcome, Request};
+use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
+use leasehold_shard::Acquire;
+
+use super::Plan;
+use crate::Step;
+
+impl Plan {
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.step == Some(Step::Check)
+    }
+
+    pub(crate) fn is_consumption(&self) -> bool {
+        self.step == Some(Step::Consume)
+    }
+
+    /// Whether no demand has an outcome.
+    pub(crate) fn is_undecided(&self) -> bool {
+        self.answer_positions.iter().all(|&position| self.answer_at(position).outcome == Outcome::Unavailable)
+    }
+
+    /// Refuses the hits that exceed what a dry run's peeks found left of a ratelimit file's limits. As in envoyproxy/ratelimit,
+    /// each descriptor is judged by itself.
+    pub(crate) fn refuse_excess_hits(&mut self, request: &Request<'_>) {
+        for (sent, answer) in request.descriptors.iter().zip(&mut self.descriptors) {
+            for limit in answer.matched.iter_mut().filter(|limit| limit.rule.ratelimit().is_some()) {
+                if let Some(&left) =
+                    limit.decision().filter(|left| left.allowed && left.remaining < sent.cost)
+                {
+                    let fits_later = sent.cost <= limit.limit.cap();
+                    let retry_after =
+                        Some(if fits_later { RetryAfter::In(left.reset_after) } else { RetryAfter::Never });
+                    limit.outcome = Outcome::Decided(Decision { allowed: false, retry_after, ..left });
+                }
+            }
+        }
+    }
+
+    /// Makes each report take its cost from its fallback reserve, or else what its peek found there. No check has done so.
+    pub(crate) fn take_what_is_left(&self, on_reserves: &mut Acquire, peeks: &[Option<Decision>]) {
+        for ((demand, planned), peek) in on_reserves.demands.iter_mut().zip(&self.demands).zip(peeks) {
+            if let Some(peek) = peek.filter(|_| planned.operation(&self.limits) == Operation::Report) {
+                demand.ask = TokenRequest::exactly(planned.ask.max.min(peek.remaining));
+            }
+            // One empty reserve must not spare the others.
+            demand.shadow = true;
+        }
+    }
+}
