@@ -45,6 +45,7 @@ impl Service {
         let mut command = Command::new(leasehold());
         command
             .arg0("/bin/ratelimit")
+            .arg("--quotaRateLimitServiceAddr=as-envoy-ai-gateway-passes-it")
             .env("RUNTIME_ROOT", folder.path())
             .env("RUNTIME_SUBDIRECTORY", "ratelimit");
         for (host, port, address) in [("HOST", "PORT", http), ("GRPC_HOST", "GRPC_PORT", grpc)] {
@@ -168,7 +169,9 @@ async fn envoy_gets_the_limits_and_headers_and_prometheus_the_metrics() {
 async fn one_process_replaces_the_service_and_its_redis() {
     let mut service = Service::start(&[CONFIG], &[("REDIS_AUTH", "hunter2"), ("REDIS_POOL_SIZE", "4")]);
     check_counting(service.http, service.grpc).await;
-    assert_eq!(Http::new(service.http).get("/healthcheck").await.text(), "OK");
+    for path in ["/healthcheck", "/ready"] {
+        assert_eq!(Http::new(service.http).get(path).await.text(), "OK");
+    }
     assert_eq!(Http::new(service.http).post("/v1/reset", &json!({})).await.status, 404);
     service.process.wait_for_text("REDIS_AUTH, REDIS_POOL_SIZE", STARTED_WITHIN);
     assert!(!service.process.printed().contains("hunter2"));
@@ -232,6 +235,32 @@ async fn one_refusal_exhausts_a_backend_and_the_metadata_names_the_others() {
         assert_eq!(ask(&["a"], user_limit.clone()).await, only("a"));
         assert_eq!(ask(&["a", "b"], user_limit.clone()).await, only("b"));
         assert_eq!(ask(&["a", "b"], user_limit).await, (429, json!([])));
+    }
+}
+
+#[tokio::test]
+async fn a_metric_has_the_whole_name_of_a_gateways_route() {
+    let route = "httproute/a-long-namespace/a-long-route/rule/0/match/0/host".repeat(2);
+    let service = Service::start(&[&per_user(5).replace("user", &format!("{route}, value: {route}"))], &[]);
+    call(service.http, 2, &[(&route, &route)]).await;
+    let series =
+        format!(r#"ratelimit_service_rate_limit_total_hits{{domain="edge",key1="{route}_{route}"}}"#);
+    assert_eq!(Http::new(service.metrics).get("/metrics").await.metric(&series), 2);
+}
+
+#[tokio::test]
+async fn a_process_that_awaits_its_first_rules_is_healthy_but_not_ready() {
+    let server = localhost_port().to_string();
+    let variables = [
+        ("CONFIG_TYPE", "GRPC_XDS_SOTW"),
+        ("CONFIG_GRPC_XDS_SERVER_URL", &server),
+        ("FORCE_START_WITHOUT_INITIAL_CONFIG", "true"),
+    ];
+    let (waiting, with_files) = (Service::start(&[], &variables), Service::start(&[], &[]));
+    for (service, path, status) in
+        [(&waiting, "/healthcheck", 200), (&waiting, "/readyz", 503), (&with_files, "/readyz", 200)]
+    {
+        assert_eq!(Http::new(service.http).get(path).await.status, status, "{path}");
     }
 }
 

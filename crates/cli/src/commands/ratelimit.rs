@@ -43,6 +43,9 @@ pub(crate) struct Args {
     /// As a node of a cluster, apply the rule files that a majority of the nodes have.
     #[arg(long, env = "LEASEHOLD_FOLLOW_RULES")]
     follow_rules: bool,
+    /// Envoy AI Gateway's manifest passes this, and envoyproxy/ratelimit ignores it.
+    #[arg(long = "quotaRateLimitServiceAddr", value_name = "ADDRESS", hide = true)]
+    _quota_service_address: Option<String>,
 }
 
 /// What decides the requests.

@@ -124,8 +124,13 @@ impl Handler for Emulation {
 impl Emulation {
     async fn route(&self, mut request: http::Request<RequestBody>) -> Response<ResponseBody> {
         let (is_rls, started) = (request.uri().path() == RLS_PATH, Instant::now());
-        if request.uri().path() == "/healthcheck" {
+        if matches!(request.uri().path(), "/healthcheck" | "/ready") {
             return self.healthcheck().into_response().map(Either::Right);
+        }
+        if request.uri().path() == "/readyz" && (self.shared.backend.rules)().version.0 == 0 {
+            return (StatusCode::SERVICE_UNAVAILABLE, "not ready: the rules are not known yet\n")
+                .into_response()
+                .map(Either::Right);
         }
         if !is_rls && !OTHER_PATHS.contains(&request.uri().path()) {
             return StatusCode::NOT_FOUND.into_response().map(Either::Right);

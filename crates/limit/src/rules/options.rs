@@ -89,7 +89,10 @@ impl RuleOptions {
     #[must_use]
     pub fn replacing(self, rule: &Rule) -> Self {
         let quota = rule.ratelimit().filter(|settings| settings.quota_mode());
-        Self { ratelimit: quota.map(|settings| Arc::new(settings.of_sent_limit())).or(self.ratelimit), ..self }
+        Self {
+            ratelimit: quota.map(|settings| Arc::new(settings.of_sent_limit())).or(self.ratelimit),
+            ..self
+        }
     }
 }
 

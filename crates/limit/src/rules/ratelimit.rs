@@ -88,7 +88,11 @@ impl RatelimitRule {
     }
 
     pub(super) fn of_sent_limit(&self) -> Self {
-        Self { quota_mode: self.quota_mode, declares_failure_mode: self.declares_failure_mode, ..Self::default() }
+        Self {
+            quota_mode: self.quota_mode,
+            declares_failure_mode: self.declares_failure_mode,
+            ..Self::default()
+        }
     }
 
     pub(super) fn matched(&self, rule: &Arc<Rule>, entries: &[Attribute<'_>]) -> Option<Matched> {

@@ -26,7 +26,7 @@ use super::xds::Xds;
 const STORE: [&str; 5] = ["REDIS_", "MEMCACHE_", "BACKEND_TYPE", "LOCAL_CACHE_", "EXPIRATION_JITTER_"];
 
 /// Prefixes of the variables whose feature does not exist here.
-const UNSUPPORTED: [&str; 9] = [
+const UNSUPPORTED: [&str; 13] = [
     "USE_STATSD",
     "STATSD_",
     "USE_DOG_STATSD",
@@ -35,7 +35,11 @@ const UNSUPPORTED: [&str; 9] = [
     "TRACING_",
     "DEBUG_HOST",
     "GRPC_MAX_CONNECTION_AGE_GRACE",
+    "GRPC_MAX_CONCURRENT_STREAMS",
     "XDS_CLIENT_",
+    "CONFIG_GRPC_XDS_SERVER_CONNECT_RETRY_INTERVAL",
+    "DISABLE_STATS",
+    "PROMETHEUS_RESPONSE_TIME_AS_MILLISECONDS",
 ];
 
 const BOOLEANS: [(&str, bool); 6] =

@@ -19,8 +19,8 @@ use crate::RulesStatus;
 /// Most label sets. `detailed_metric` puts callers' values into them; past the bound a domain's new ones share one set.
 const SERIES_MAX: usize = 10_000;
 
-/// Characters of a label value. A longer one is cut.
-const LABEL_LEN_MAX: usize = 128;
+/// Bytes of a label value. A longer one is cut. Envoy Gateway's have a route's namespace and name twice.
+const LABEL_BYTES_MAX: usize = 1024;
 
 const HIT_METRICS: [&str; 5] = ["total_hits", "within_limit", "near_limit", "over_limit", "shadow_mode"];
 const BUCKETS_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
@@ -168,8 +168,8 @@ fn labels(domain: &str, path: &[String]) -> String {
     let safe = |c: char| if c.is_control() || ".:|\"\\".contains(c) { '_' } else { c };
     let mut labels = format!("domain=\"{domain}\"");
     for (name, value) in ["key1", "key2"].iter().zip(path) {
-        let _ =
-            write!(labels, ",{name}=\"{}\"", value.chars().take(LABEL_LEN_MAX).map(safe).collect::<String>());
+        let value = &value[..value.floor_char_boundary(LABEL_BYTES_MAX)];
+        let _ = write!(labels, ",{name}=\"{}\"", value.chars().map(safe).collect::<String>());
     }
     labels
 }
