@@ -6,7 +6,7 @@ use leasehold_limit::Decision;
 use leasehold_model::{Nanos, RequestId};
 use leasehold_shard::Acquired;
 
-use super::{Engine, PlanStatus, decisions_of, is_at_key_limit};
+use super::{Engine, PlanStatus, decisions_of, is_at_key_limit, record_reply};
 use crate::deadline::{CallResult, Deadline};
 use crate::plan::{Plan, SourcedDecisions};
 use crate::{Authority, CheckError, Host};
@@ -20,11 +20,25 @@ impl<A: Authority, H: Host> Engine<A, H> {
         id: Option<RequestId>,
         deadline: Deadline,
     ) -> Result<PlanStatus, CheckError> {
+        if plan.is_dry_run() && !plan.only_peeks() {
+            return self.dry_run(plan, deadline).await;
+        }
         let status = self.decide_without_charging(plan, deadline).await?;
         if let Some(id) = id.filter(|_| !plan.only_peeks()) {
             // The refusal stands, whatever the owners reply.
             let _ = deadline.call(|| self.authority.propose(plan.refusal_to_record(id), deadline.0)).await;
         }
+        Ok(status)
+    }
+
+    /// Gives the verdicts of an ordinary check, and shows its counters without the charge.
+    async fn dry_run(&self, plan: &mut Plan, deadline: Deadline) -> Result<PlanStatus, CheckError> {
+        let status = match self.preview(plan, plan.as_preview(), deadline).await? {
+            CallResult::Answered(previewed) => record_reply(plan, previewed)?,
+            CallResult::Unreachable => PlanStatus::Unreachable,
+            CallResult::DeadlinePassed => PlanStatus::Done,
+        };
+        plan.undo_grants();
         Ok(status)
     }
 
@@ -36,8 +50,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if !plan.only_peeks() {
             return match self.preview_refused(plan, deadline).await {
                 // An error could fail open.
-                Err(error) if !plan.is_refused() || plan.is_dry_run() => Err(error),
-                Ok(()) if plan.is_dry_run() && plan.is_undecided() => Ok(PlanStatus::Unreachable),
+                Err(error) if !plan.is_refused() => Err(error),
                 Ok(()) | Err(_) => Ok(PlanStatus::Done),
             };
         }

@@ -7,6 +7,7 @@ mod options;
 mod outage;
 mod reserve;
 mod room;
+mod steps;
 mod support;
 
 use leasehold_limit::check::{Attribute, Outcome, Verdict};

@@ -123,8 +123,9 @@ impl Planner<'_> {
                 let hold = nonce.map(|nonce| hold_number(nonce, descriptor));
                 // Only a reservation can release a concurrency slot, so nothing else takes one.
                 let cost = if is_concurrency { hold.is_some().into() } else { sent.cost };
-                // A dry run of hits that always count would show them as used.
-                let cost = if plan.is_dry_run() && matched.rule.ratelimit().is_some() { 0 } else { cost };
+                // A dry run could not undo a cost that may go beyond the limit.
+                let may_overdraw = matched.rule.post_paid() || matched.rule.ratelimit().is_some();
+                let cost = if may_overdraw && plan.is_dry_run() { 0 } else { cost };
                 let position = AnswerPosition { descriptor, match_index: answers.len(), cost, hold };
                 let copy_choice = if is_concurrency && position.is_peek() && !goes_home {
                     CopyChoice::Local

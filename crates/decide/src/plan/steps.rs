@@ -1,5 +1,7 @@
 //! The parts of a plan that are particular to Envoy's two [steps](Step). The first is a *dry run*.
 
+use std::collections::BTreeMap;
+
 use leasehold_limit::check::{Outcome, Request};
 use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
 use leasehold_shard::Acquire;
@@ -16,9 +18,14 @@ impl Plan {
         self.step == Some(Step::Consume)
     }
 
-    /// Whether no demand has an outcome.
-    pub(crate) fn is_undecided(&self) -> bool {
-        self.answer_positions.iter().all(|&position| self.answer_at(position).outcome == Outcome::Unavailable)
+    pub(crate) fn undo_grants(&mut self) {
+        for (demand, position) in self.demands.iter().zip(&self.answer_positions) {
+            let answer = &mut self.descriptors[position.descriptor].matched[position.match_index];
+            if let (Outcome::Decided(decision), Some(spec)) = (&mut answer.outcome, demand.spec(&self.limits))
+            {
+                *decision = spec.limit.without_grant(*decision);
+            }
+        }
     }
 
     /// Refuses the hits that exceed what a dry run's peeks found left of a ratelimit file's limits. As in envoyproxy/ratelimit,
@@ -40,9 +47,12 @@ impl Plan {
 
     /// Makes each report take its cost from its fallback reserve, or else what its peek found there. No check has done so.
     pub(crate) fn take_what_is_left(&self, on_reserves: &mut Acquire, peeks: &[Option<Decision>]) {
+        let mut left = BTreeMap::new();
         for ((demand, planned), peek) in on_reserves.demands.iter_mut().zip(&self.demands).zip(peeks) {
             if let Some(peek) = peek.filter(|_| planned.operation(&self.limits) == Operation::Report) {
-                demand.ask = TokenRequest::exactly(planned.ask.max.min(peek.remaining));
+                let left = left.entry(demand.key).or_insert(peek.remaining);
+                demand.ask = TokenRequest::exactly(planned.ask.max.min(*left));
+                *left -= demand.ask.max;
             }
             // One empty reserve must not spare the others.
             demand.shadow = true;

@@ -1,0 +1,43 @@
+//! A dry run predicts the ordinary check that follows it, also at the key limit.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::Step;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+fn rule_fields() -> impl Strategy<Value = String> {
+    let algorithm =
+        prop::sample::select(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"][..]);
+    let option = prop::sample::select(&["", "", "shadow: true", "block_for: 2d", "on_unavailable: deny"][..]);
+    (algorithm, option).prop_map(|(algorithm, option)| format!("algorithm: {algorithm}, {option}"))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_dry_run_has_the_verdict_of_a_check_and_changes_nothing(
+        fields in prop::array::uniform3(rule_fields()),
+        keys_max in 1..9_u32,
+        requests in prop::collection::vec((prop::array::uniform3(prop::sample::select(&NAMES[..])), 1..6_u64), 1..25),
+    ) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+        let rule = |(name, fields)| format!("  - {{ name: {name}, per: [{name}], limit: 4/day, {fields} }}\n");
+        let rules = format!("domain: d\nlimits:\n{}", NAMES.iter().zip(&fields).map(rule).collect::<String>());
+        let [with_dry_runs, plain] = [(); 2].map(|()| engine_with_key_and_reply_bounds(keys_max, 100, &rules));
+        for (values, cost) in requests {
+            let request = request_with_cost(&NAMES.into_iter().zip(values).collect::<Vec<_>>(), cost);
+            let decide = |engine: &TestEngine, step| {
+                let answer = runtime.block_on(engine.check_with(&request, CheckOptions::default().in_step(step)));
+                let answer = answer.expect("decided");
+                ((answer.verdict, answer.retry_after(), answer.degraded), remaining_per_rule(&answer))
+            };
+            let (predicted, _) = decide(&with_dry_runs, Some(Step::Check));
+            let checked = decide(&with_dry_runs, None);
+            prop_assert_eq!(predicted, checked.0);
+            prop_assert_eq!(checked, decide(&plain, None));
+        }
+    }
+}
