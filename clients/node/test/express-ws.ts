@@ -26,7 +26,7 @@ async function serve(t: TestContext, app: Express): Promise<(path: string) => Pr
     socket.unshift(head);
     socket.on("data", (data) => socket.emit("message", data) || socket.end("lost"));
     Object.assign(request, { ws: socket, wsHandled: false, url: request.url?.replace(/\/?$/, "/.websocket") });
-    const writeHead = (status: number) => socket.removeAllListeners("data").end(String(status));
+    const writeHead = (status: number) => socket.writableEnded || socket.removeAllListeners("data").end(String(status));
     app(request, Object.assign(new ServerResponse(request), { writeHead }));
   });
   await once(server, "listening");

@@ -69,7 +69,7 @@ authorize:
 
 # HTTP responses.
 http:
-  # Send RateLimit and RateLimit-Policy, as in the IETF draft.
+  # Send RateLimit and RateLimit-Policy, as in revision 11 of the IETF draft.
   rate_limit: true
   # Also send X-RateLimit-*, with this form of Reset: off, delta_seconds or epoch_seconds.
   x_rate_limit: off
