@@ -31,7 +31,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         Ok(status)
     }
 
-    /// Gives the verdicts of an ordinary check, and shows its counters without the charge.
+    /// Gives the verdicts of an ordinary check, and what its counters have left without the charge.
     async fn dry_run(&self, plan: &mut Plan, deadline: Deadline) -> Result<PlanStatus, CheckError> {
         let status = match self.preview(plan, plan.as_preview(), deadline).await? {
             CallResult::Answered(previewed) => record_reply(plan, previewed)?,

@@ -14,6 +14,7 @@ use leasehold_limit::{
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 use leasehold_shard::{Demand, LimitSpec, hold_number};
 
+use super::steps::dry_run_cost;
 use super::{AnswerPosition, CallerLimits, InlineVec, KEEP_STORED_LIMIT, Plan};
 use crate::best_effort::BestEffortDemand;
 use crate::region::{CopyChoice, copy_or_share, id_needs_home_region, key_in_rule_scope};
@@ -123,9 +124,7 @@ impl Planner<'_> {
                 let hold = nonce.map(|nonce| hold_number(nonce, descriptor));
                 // Only a reservation can release a concurrency slot, so nothing else takes one.
                 let cost = if is_concurrency { hold.is_some().into() } else { sent.cost };
-                // A dry run could not undo a cost that may go beyond the limit.
-                let may_overdraw = matched.rule.post_paid() || matched.rule.ratelimit().is_some();
-                let cost = if may_overdraw && plan.is_dry_run() { 0 } else { cost };
+                let cost = if plan.is_dry_run() { dry_run_cost(&matched.rule, cost) } else { cost };
                 let position = AnswerPosition { descriptor, match_index: answers.len(), cost, hold };
                 let copy_choice = if is_concurrency && position.is_peek() && !goes_home {
                     CopyChoice::Local

@@ -3,11 +3,23 @@
 use std::collections::BTreeMap;
 
 use leasehold_limit::check::{Outcome, Request};
+use leasehold_limit::rules::Rule;
 use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
 use leasehold_shard::Acquire;
 
 use super::Plan;
 use crate::Step;
+
+/// A dry run could not undo a cost that goes beyond the limit, as those of post-paid rules and ratelimit files may.
+pub(super) fn dry_run_cost(rule: &Rule, cost: u64) -> u64 {
+    if rule.ratelimit().is_some() {
+        0
+    } else if rule.post_paid() {
+        cost.min(1)
+    } else {
+        cost
+    }
+}
 
 impl Plan {
     pub(crate) fn is_dry_run(&self) -> bool {

@@ -10,7 +10,16 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 fn rule_fields() -> impl Strategy<Value = String> {
     let algorithm =
         prop::sample::select(&["token_bucket", "fixed_window", "sliding_log", "sliding_counter"][..]);
-    let option = prop::sample::select(&["", "", "shadow: true", "block_for: 2d", "on_unavailable: deny"][..]);
+    let option = prop::sample::select(
+        &[
+            "",
+            "",
+            "shadow: true",
+            "block_for: 2d",
+            "on_unavailable: deny",
+            "post_paid: true, on_unavailable: deny",
+        ][..],
+    );
     (algorithm, option).prop_map(|(algorithm, option)| format!("algorithm: {algorithm}, {option}"))
 }
 
