@@ -231,7 +231,7 @@ fn a_longer_period_does_not_revive_the_expired_entries_of_a_log() {
         for second in [0, 25] {
             assert!(bench.acquire(secs(second), [take(1, 1)]).admitted);
         }
-        let admitted = [50, 60].map(|second| bench.acquire(secs(second), [under(1, take(1, 1))]).admitted);
+        let admitted = [50, 54].map(|second| bench.acquire(secs(second), [under(1, take(1, 1))]).admitted);
         assert_eq!(admitted, expected);
     }
 }
