@@ -254,7 +254,10 @@ impl Plan {
     /// have room.
     pub(crate) fn as_preview_with_trials(&self, demands_max: usize) -> Acquire {
         let mut preview = self.as_preview();
-        if self.only_peeks() && 2 * self.demands.len() <= demands_max && self.has_checks() {
+        if self.only_peeks()
+            && 2 * self.demands.len() <= demands_max
+            && (self.has_checks() || self.is_dry_run())
+        {
             let trial = |demand: &Demand| Demand { ask: TokenRequest::exactly(1), shadow: true, ..*demand };
             preview.demands.extend(self.demands.iter().map(trial));
         }

@@ -61,12 +61,19 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         let Some(mut previewed) = decisions_of(result) else { return Ok(PlanStatus::Done) };
         let Acquired { admitted, decisions, .. } = &mut previewed.acquired;
-        let (peeks, trials) = decisions.split_at(plan.demands().len().min(decisions.len()));
-        let at_key_bound = if *admitted && plan.has_checks() {
-            self.demands_at_key_bound(plan, peeks, trials, deadline).await?
-        } else {
-            Vec::new()
+        let count = plan.demands().len().min(decisions.len());
+        let (peeks, trials) = decisions.split_at_mut(count);
+        let at_key_bound = match (*admitted, plan.has_checks()) {
+            (true, true) => self.demands_at_key_bound(plan, peeks, trials, deadline).await?,
+            (true, false) => plan.hits_without_room(peeks, trials),
+            (false, _) => Vec::new(),
         };
+        if !plan.has_checks() {
+            // Only a charge shows when the window of an unused counter ends.
+            for (peek, trial) in peeks.iter_mut().zip(&*trials) {
+                peek.reset_after = peek.reset_after.max(trial.reset_after);
+            }
+        }
         decisions.truncate(plan.demands().len());
         plan.record_decisions(&previewed);
         plan.mark_at_key_bound(&at_key_bound);

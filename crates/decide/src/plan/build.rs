@@ -14,7 +14,6 @@ use leasehold_limit::{
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 use leasehold_shard::{Demand, LimitSpec, hold_number};
 
-use super::steps::dry_run_cost;
 use super::{AnswerPosition, CallerLimits, InlineVec, KEEP_STORED_LIMIT, Plan};
 use crate::best_effort::BestEffortDemand;
 use crate::region::{CopyChoice, copy_or_share, id_needs_home_region, key_in_rule_scope};
@@ -124,7 +123,8 @@ impl Planner<'_> {
                 let hold = nonce.map(|nonce| hold_number(nonce, descriptor));
                 // Only a reservation can release a concurrency slot, so nothing else takes one.
                 let cost = if is_concurrency { hold.is_some().into() } else { sent.cost };
-                let cost = if plan.is_dry_run() { dry_run_cost(&matched.rule, cost) } else { cost };
+                // A dry run could not undo a debt, and the verdict is the same.
+                let cost = if plan.is_dry_run() && matched.rule.post_paid() { cost.min(1) } else { cost };
                 let position = AnswerPosition { descriptor, match_index: answers.len(), cost, hold };
                 let copy_choice = if is_concurrency && position.is_peek() && !goes_home {
                     CopyChoice::Local
@@ -249,7 +249,8 @@ impl Planner<'_> {
         let limit = limit.with_operation(operation).with_when_late(when_late);
         let since = self.book.since_of(self.request.domain, matched);
         let limit = plan.limit(matched, limit, lease, version, since);
-        let cost = position.cost;
+        // Hits count even beyond the limit, which a dry run could not undo. It peeks, and compares afterwards.
+        let cost = if plan.is_dry_run() && operation == Operation::Count { 0 } else { position.cost };
         let demand = Demand { key, limit, ask: TokenRequest::exactly(cost), shadow };
         if let Some(outcome) = self.join_earlier_demand(plan, matched, &demand, position) {
             return Ok(outcome);

@@ -3,23 +3,11 @@
 use std::collections::BTreeMap;
 
 use leasehold_limit::check::{Outcome, Request};
-use leasehold_limit::rules::Rule;
 use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
 use leasehold_shard::Acquire;
 
 use super::Plan;
 use crate::Step;
-
-/// A dry run could not undo a cost that goes beyond the limit, as those of post-paid rules and ratelimit files may.
-pub(super) fn dry_run_cost(rule: &Rule, cost: u64) -> u64 {
-    if rule.ratelimit().is_some() {
-        0
-    } else if rule.post_paid() {
-        cost.min(1)
-    } else {
-        cost
-    }
-}
 
 impl Plan {
     pub(crate) fn is_dry_run(&self) -> bool {
@@ -38,6 +26,20 @@ impl Plan {
                 *decision = spec.limit.without_grant(*decision);
             }
         }
+    }
+
+    /// The indices of the hits whose trials found no room for a new counter. As in an ordinary call, there are none if any
+    /// hits exceed their limit.
+    pub(crate) fn hits_without_room(&self, peeks: &[Decision], trials: &[Decision]) -> Vec<usize> {
+        let cost = |index: usize| self.answer_positions[index].cost;
+        let enforced = (0..peeks.len().min(trials.len()))
+            .filter(|&index| !self.demands[index].shadow && peeks[index] != Decision::NOT_EVALUATED);
+        if enforced.clone().any(|index| peeks[index].remaining < cost(index)) {
+            return Vec::new();
+        }
+        enforced
+            .filter(|&index| cost(index) > 0 && trials[index].allowed && trials[index].granted == 0)
+            .collect()
     }
 
     /// Refuses the hits that exceed what a dry run's peeks found left of a ratelimit file's limits. As in envoyproxy/ratelimit,

@@ -50,3 +50,26 @@ proptest! {
         }
     }
 }
+
+#[tokio::test]
+async fn under_a_ratelimit_file_a_dry_run_sees_the_key_limit_and_the_end_of_an_unused_window() {
+    let file = "{ domain: d, on_unavailable: deny, descriptors: [{ key: user, rate_limit: { unit: day, requests_per_unit: 5 } }] }";
+    let engine = engine_with_key_and_reply_bounds(1, 100, file);
+    for (user, hits, verdict) in [
+        ("first", 2, Verdict::Allowed),
+        ("second", 2, Verdict::Unavailable),
+        ("second", 0, Verdict::Allowed),
+        ("second", 6, Verdict::OverLimit),
+        ("first", 2, Verdict::Allowed),
+    ] {
+        let request = request_with_cost(&[("user", user)], hits);
+        let decide = async |step| {
+            let answer =
+                engine.check_with(&request, CheckOptions::default().in_step(step)).await.expect("decided");
+            (answer.verdict, answer.matched().find_map(|limit| Some(limit.decision()?.reset_after)))
+        };
+        let (predicted, checked) = (decide(Some(Step::Check)).await, decide(None).await);
+        assert_eq!([predicted.0, checked.0], [verdict; 2], "{user}, {hits} hits");
+        assert!(user != "first" || predicted == checked, "{predicted:?}");
+    }
+}
