@@ -307,6 +307,11 @@ async fn a_refused_request_can_spare_its_other_limits_and_the_debug_log_shows_it
     assert_eq!(codes(service.http, 2, &[ann, bob]).await, "200, OK 1, OK 1");
     assert_eq!(codes(service.http, 2, &[ann, cy]).await, "429, OVER_LIMIT 0, OK 3");
     assert_eq!(codes(service.http, 1, &[bob, cy]).await, "200, OK 0, OK 2");
+    let descriptor =
+        |user, hits| json!({ "entries": [{ "key": "user", "value": user }], "hitsAddend": hits });
+    let body = json!({ "domain": "edge", "descriptors": [descriptor("banned", 0), descriptor("dee", 1)] });
+    let answer = Http::new(service.http).post("/json", &body).await.json();
+    assert_eq!(answer["statuses"][1]["limitRemaining"], 2, "no hit exceeds the limit of 0");
     service.process.wait_for_text("(user=cy)", STARTED_WITHIN);
 }
 

@@ -133,9 +133,10 @@ impl<D: Decider> RlsService<D> {
 
 /// Whether `cost` does not fit into what a peek found left of an envoyproxy/ratelimit limit.
 fn would_exceed(peeked: &RuleAnswer, cost: u64) -> bool {
-    // A peek at an unused limit of 0 may carry no decision.
+    // A limit of 0 has no counter, so only hits can exceed it.
+    let counter = peeked.decision().filter(|_| peeked.limit.n() > 0);
     let (allowed, remaining) =
-        peeked.decision().map_or((true, peeked.limit.n()), |left| (left.allowed, left.remaining));
+        counter.map_or((true, peeked.limit.n()), |left| (left.allowed, left.remaining));
     peeked.rule.ratelimit().is_some() && (!allowed || remaining < cost)
 }
 
