@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leasehold_consensus::disk::DirLock;
+use leasehold_consensus::disk::{DirLock, require_free_space};
 use leasehold_consensus::log::{Log, LogConfig, OnFatal};
 use leasehold_consensus::meta::{Identity, Meta, MetaError};
 use leasehold_consensus::types::GroupId;
@@ -146,6 +146,7 @@ impl DataDir {
         let path = self.path.join(RESERVE_FILE);
         let reserved = fs::File::create(&path).and_then(|file| {
             // The reserve must not take the last space that the running node has.
+            require_free_space(&file, 2 * RESERVE_BYTES)?;
             fallocate(&file, FallocateFlags::empty(), 0, 2 * RESERVE_BYTES)?;
             file.set_len(RESERVE_BYTES)
         });

@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 
 pub use lock::{DirLock, LockError};
-pub use real::RealDisk;
+pub use real::{RealDisk, require_free_space};
 
 /// A directory without subdirectories.
 pub trait Disk: fmt::Debug + Send + Sync + 'static {

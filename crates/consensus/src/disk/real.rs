@@ -127,6 +127,7 @@ impl DiskFile for RealFile {
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
         let written = self.len()?;
+        require_free_space(&self.file, len.saturating_sub(written))?;
         match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
             Ok(()) => *self.unwritten.lock() = written..len,
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(&self.file, written..len)?,
@@ -134,6 +135,20 @@ impl DiskFile for RealFile {
         }
         Ok(())
     }
+}
+
+/// Call it before allocating `bytes` for `file`. An allocation that fails takes all free space for a moment, and so makes small
+/// writes to other files fail too.
+///
+/// # Errors
+/// [`io::ErrorKind::StorageFull`] if the file system reports too little space.
+pub fn require_free_space(file: &File, bytes: u64) -> io::Result<()> {
+    // Some file systems report no sizes.
+    let Some(stats) = rustix::fs::fstatvfs(file).ok().filter(|stats| stats.f_blocks > 0) else {
+        return Ok(());
+    };
+    let blocks = if rustix::process::geteuid().is_root() { stats.f_bfree } else { stats.f_bavail };
+    if blocks.saturating_mul(stats.f_frsize) < bytes { Err(Errno::NOSPC.into()) } else { Ok(()) }
 }
 
 fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
