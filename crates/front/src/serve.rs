@@ -38,7 +38,7 @@ pub use permit::{BodyError, RequestBody};
 pub use socket::{SocketError, SocketListener};
 
 use guard::Middleware;
-use handler::DynHandler;
+pub(crate) use handler::DynHandler;
 use listener::DynListener;
 
 /// How long accepting pauses when the process or the machine is out of descriptors or buffers: the connection that could

@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::response::IntoResponse;
-use futures_util::FutureExt as _;
 use http::header::CONTENT_TYPE;
 use http::{Extensions, Response, StatusCode, Uri};
 use http_body_util::Either;
@@ -20,7 +19,8 @@ use tokio::time::Instant;
 
 use self::metrics::Metrics;
 use crate::http::HttpConfig;
-use crate::{CheckError, Decider, Handler, RequestBody, ResponseBody, RulesStatus, client_router};
+use crate::serve::DynHandler;
+use crate::{CheckError, ClientHandler, Decider, Handler, RequestBody, ResponseBody, RulesStatus};
 
 const RLS_PATH: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
 const OTHER_PATHS: [&str; 4] =
@@ -29,16 +29,16 @@ const OTHER_PATHS: [&str; 4] =
 /// A process as the emulated listeners see it.
 #[derive(Clone)]
 pub struct Backend {
-    routes: Arc<dyn Fn() -> Router + Send + Sync>,
+    handler: Arc<dyn Fn() -> Arc<dyn DynHandler> + Send + Sync>,
     rules: Arc<dyn Fn() -> RulesStatus + Send + Sync>,
     /// A page of OpenMetrics text.
     own_metrics: Arc<dyn Fn() -> String + Send + Sync>,
 }
 
 /// Answers on the gRPC and HTTP ports.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Emulation {
-    routes: Router,
+    handler: Arc<dyn DynHandler>,
     shared: Arc<Shared>,
 }
 
@@ -61,10 +61,14 @@ impl Shared {
 impl Backend {
     /// Wraps a decider and a function that reports its rules.
     pub fn new<D: Decider>(decider: Arc<D>, rules: impl Fn() -> RulesStatus + Send + Sync + 'static) -> Self {
-        let routes =
-            move || client_router(Arc::clone(&decider), HttpConfig { reset: false, ..HttpConfig::default() });
+        let handler = move || -> Arc<dyn DynHandler> {
+            Arc::new(ClientHandler::new(
+                Arc::clone(&decider),
+                HttpConfig { reset: false, ..HttpConfig::default() },
+            ))
+        };
         Self {
-            routes: Arc::new(routes),
+            handler: Arc::new(handler),
             rules: Arc::new(rules),
             own_metrics: Arc::new(metrics::http2_errors),
         }
@@ -79,14 +83,20 @@ impl Backend {
     /// Usage beyond `near_limit_ratio` of a limit counts in the `near_limit` metric.
     #[must_use]
     pub fn emulate(self, options: ResponseOptions, near_limit_ratio: f32) -> Emulation {
-        let (routes, metrics) = ((self.routes)(), OnceLock::new());
-        Emulation { routes, shared: Arc::new(Shared { backend: self, options, near_limit_ratio, metrics }) }
+        let (handler, metrics) = ((self.handler)(), OnceLock::new());
+        Emulation { handler, shared: Arc::new(Shared { backend: self, options, near_limit_ratio, metrics }) }
     }
 }
 
 impl std::fmt::Debug for Backend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Backend").finish_non_exhaustive()
+    }
+}
+
+impl std::fmt::Debug for Emulation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Emulation").field("shared", &self.shared).finish_non_exhaustive()
     }
 }
 
@@ -111,18 +121,7 @@ impl Emulation {
 }
 
 impl Handler for Emulation {
-    /// Boxed, so that it is compiled here, optimised, and not in the binary's crate.
-    #[inline(never)]
-    fn answer(
-        &self,
-        request: http::Request<RequestBody>,
-    ) -> impl Future<Output = Response<ResponseBody>> + Send {
-        self.route(request).boxed()
-    }
-}
-
-impl Emulation {
-    async fn route(&self, mut request: http::Request<RequestBody>) -> Response<ResponseBody> {
+    async fn answer(&self, mut request: http::Request<RequestBody>) -> Response<ResponseBody> {
         let (is_rls, started) = (request.uri().path() == RLS_PATH, Instant::now());
         if matches!(request.uri().path(), "/healthcheck" | "/ready") {
             return self.healthcheck().into_response().map(Either::Right);
@@ -136,14 +135,16 @@ impl Emulation {
             return StatusCode::NOT_FOUND.into_response().map(Either::Right);
         }
         request.extensions_mut().insert(Arc::clone(&self.shared));
-        let response = self.routes.answer(request).await;
-        if is_rls {
+        let response = self.handler.answer_boxed(request).await;
+        if is_rls && let Some(metrics) = self.shared.metrics.get() {
             let error = tonic::Status::from_header_map(response.headers()).map(|status| status.code());
-            self.shared.metrics.get().inspect(|metrics| metrics.record_call(started.elapsed(), error));
+            metrics.record_call(started.elapsed(), error);
         }
         response
     }
+}
 
+impl Emulation {
     /// Gateways use it as the liveness probe, so it does not depend on a quorum: a restart would not bring one back.
     fn healthcheck(&self) -> Result<&'static str, StatusCode> {
         let Shared { options, backend, .. } = &*self.shared;

@@ -28,7 +28,7 @@ pub trait Handler: Send + Sync + 'static {
 }
 
 /// A [`Handler`] as a trait object, so that the HTTP server is compiled once for all of them.
-pub(super) trait DynHandler: Send + Sync {
+pub(crate) trait DynHandler: Send + Sync {
     fn answer_boxed(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<ResponseBody>>;
 }
 
