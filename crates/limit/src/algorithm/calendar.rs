@@ -11,7 +11,9 @@ use leasehold_model::{Nanos, Stamp};
 
 use super::window::Bounds;
 use crate::{CalendarUnit, Zone};
+pub(super) use cache::cached_bounds;
 
+mod cache;
 #[cfg(test)]
 mod tests;
 
@@ -38,7 +40,7 @@ impl CalendarUnit {
 }
 
 /// The calendar window that `at` lies in.
-pub(super) fn bounds(unit: CalendarUnit, zone: &TimeZone, at: Stamp) -> Bounds {
+fn bounds(unit: CalendarUnit, zone: &TimeZone, at: Stamp) -> Bounds {
     let second = second_of(at);
     let window = match unit {
         CalendarUnit::Minute => clock_window(zone, second, 60),
@@ -51,7 +53,7 @@ pub(super) fn bounds(unit: CalendarUnit, zone: &TimeZone, at: Stamp) -> Bounds {
 }
 
 /// The month that `at` lies in, when months begin on `day`, or on their last day if they are shorter.
-pub(super) fn billing_month(day: u8, zone: &TimeZone, at: Stamp) -> Bounds {
+fn billing_month(day: u8, zone: &TimeZone, at: Stamp) -> Bounds {
     let renewal = |date: Date, months_later: i64| {
         let first = date.first_of_month().saturating_add(months_later.months());
         first.saturating_add((i64::from(day) - 1).days()).min(first.last_of_month())

@@ -34,10 +34,7 @@ impl Windows<'_> {
                 let elapsed = at.0 % self.period;
                 Bounds { start: Stamp(at.0 - elapsed), until_end: Nanos(self.period - elapsed) }
             }
-            Window::Calendar { unit, zone } => match self.billing_day {
-                Some(day) => calendar::billing_month(day, zone.tz(), at),
-                None => calendar::bounds(*unit, zone.tz(), at),
-            },
+            Window::Calendar { unit, zone } => calendar::cached_bounds(*unit, zone, self.billing_day, at),
         }
     }
 
@@ -136,7 +133,7 @@ impl AlgorithmOps for Windows<'_> {
         *state = WindowState { start: bounds.start, count: used.saturating_add(cost) };
     }
 
-    /// Looks the window up once: in a zone that is most of the work.
+    /// Looks the window up once.
     fn acquire(&self, state: &mut WindowState, at: Stamp, wanted: TokenRange) -> Decision {
         let (used, bounds) = self.used(state, at, 0);
         let decision = self.answer((used, bounds), at.max(state.start), wanted, Outstanding::NONE);

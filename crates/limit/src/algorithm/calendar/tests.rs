@@ -4,7 +4,7 @@ use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use leasehold_model::{Nanos, Stamp};
 
-use super::{NANOS_PER_SECOND, bounds, next_offset_change, second_of};
+use super::{NANOS_PER_SECOND, billing_month, bounds, cached_bounds, next_offset_change, second_of};
 use crate::CalendarUnit::{self, Day, Hour, Minute, Month, Week, Year};
 use crate::Zone;
 
@@ -98,13 +98,61 @@ fn windows_of_every_zone_join_without_gap_from_the_first_stamp_to_the_last() {
     }
 }
 
+fn all_zones() -> Vec<Zone> {
+    TimeZoneDatabase::bundled().available().filter_map(|name| Zone::new(name.as_str()).ok()).collect()
+}
+
+/// The beginning of 2020, and the zone's changes of offset in the next twenty years.
+fn offset_changes(zone: &Zone) -> impl Iterator<Item = i64> {
+    let [from, until] = ["2020-01-01T00:00", "2040-01-01T00:00"].map(|utc| second_of(stamp(utc)));
+    std::iter::successors(Some(from), |&last| next_offset_change(zone.tz(), last))
+        .take_while(move |&second| second < until)
+}
+
+fn stamp_of(second: i64) -> Stamp {
+    Stamp(u64::try_from(second).unwrap() * NANOS_PER_SECOND)
+}
+
+#[test]
+fn the_cache_gives_the_computed_window_whatever_was_looked_up_before() {
+    let calendars = [Minute, Hour, Day, Week, Month, Year].map(|unit| (unit, None));
+    let calendars = calendars.into_iter().chain([(Month, Some(8)), (Month, Some(31))]);
+    for zone in all_zones() {
+        let around =
+            |second| [0, -1, 1_799, -1_800, 3_599, -3_600, 3_600, 0].map(|secs| stamp_of(second + secs));
+        let moments = offset_changes(&zone).flat_map(around).chain([0, 1, u64::MAX - 1, u64::MAX].map(Stamp));
+        for at in moments {
+            for (unit, day) in calendars.clone() {
+                let computed =
+                    day.map_or_else(|| bounds(unit, zone.tz(), at), |day| billing_month(day, zone.tz(), at));
+                assert_eq!(
+                    cached_bounds(unit, &zone, day, at),
+                    computed,
+                    "{unit:?} {day:?} of {at} in {}",
+                    zone.name()
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn calendars_that_share_a_slot_of_the_cache_keep_their_own_windows() {
+    let at = stamp("2027-03-14T12:00");
+    for zone in all_zones() {
+        for unit in [Day, Week, Month] {
+            assert_eq!(cached_bounds(unit, &zone, None, at), bounds(unit, zone.tz(), at));
+        }
+        for day in 2..=31 {
+            assert_eq!(cached_bounds(Month, &zone, Some(day), at), billing_month(day, zone.tz(), at));
+        }
+    }
+}
+
 #[test]
 fn no_change_of_offset_makes_a_window_outlast_the_longest() {
-    let [from, until] = ["2020-01-01T00:00", "2040-01-01T00:00"].map(|utc| second_of(stamp(utc)));
-    for zone in TimeZoneDatabase::bundled().available().filter_map(|name| Zone::new(name.as_str()).ok()) {
-        let changes = std::iter::successors(Some(from), |&last| next_offset_change(zone.tz(), last));
-        for second in changes.take_while(|&second| second < until).flat_map(|second| [second - 1, second]) {
-            let at = Stamp(u64::try_from(second).unwrap() * NANOS_PER_SECOND);
+    for zone in all_zones() {
+        for at in offset_changes(&zone).flat_map(|second| [second - 1, second]).map(stamp_of) {
             for unit in [Minute, Hour, Day, Week, Month, Year] {
                 let window = bounds(unit, zone.tz(), at);
                 let length = at.after(window.until_end).since(window.start);
@@ -125,7 +173,7 @@ fn a_billing_month_renews_on_its_day_or_on_the_last_day_of_a_shorter_month() {
     ] {
         let (start, end) = (stamp(start), stamp(end));
         for at in [start, Stamp(start.0.midpoint(end.0)), Stamp(end.0 - 1)] {
-            let window = super::billing_month(day, &zone(name), at);
+            let window = billing_month(day, &zone(name), at);
             assert_eq!((window.start, at.after(window.until_end)), (start, end), "day {day} at {at}");
         }
     }
