@@ -80,7 +80,8 @@ fn goals() -> Vec<Goal> {
         add(&[name("steady", rule), name("via", rule)], &[(P99Ms, Under, 5.0, None)]);
     }
     add(&["hot/ratelimit-file"], &[(CpuUs, AtMost, 1.25, Some("hot/nodes"))]);
-    add(&["rules/ratelimit"], &[(Rate, AtLeast, 2.0, Some("peers/ratelimit"))]);
+    add(&["hot/replica"], &[(CpuUs, AtMost, 1.25, Some("hot/sidecar"))]);
+    add(&["rules/ratelimit", "peers/replica"], &[(Rate, AtLeast, 2.0, Some("peers/ratelimit"))]);
     add(&["tail/nodes"], &[(Rate, AtLeast, 1.0, Some("peers/gubernator"))]);
     add(&["rules/plan"], &[(Rate, AtLeast, 1.0, Some("peers/gubernator-plan"))]);
     add(&["commit/nodes"], &[(Cores, AtMost, 0.5, Some("commit/old"))]);

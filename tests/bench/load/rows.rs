@@ -16,6 +16,8 @@ pub(crate) enum Server {
     OldNodes,
     /// A sidecar in front of three nodes.
     Sidecar,
+    /// `leasehold ratelimit` in front of three nodes.
+    Replica,
     Redis,
     /// envoyproxy/ratelimit and a Redis without persistence.
     Ratelimit,
@@ -82,7 +84,7 @@ impl Row {
 
 pub(crate) fn all(open_rate: u32) -> Vec<Row> {
     use Server::{
-        EmptyAxum, EmptyTonic, Gubernator, Nodes, OldNodes, Ratelimit, Redis, Sidecar, Throttlecrab,
+        EmptyAxum, EmptyTonic, Gubernator, Nodes, OldNodes, Ratelimit, Redis, Replica, Sidecar, Throttlecrab,
     };
     let tail = Load {
         protocol: Protocol::Rls,
@@ -121,6 +123,7 @@ pub(crate) fn all(open_rate: u32) -> Vec<Row> {
         row("hot/sidecar", Sidecar, hot),
         row("hot/nodes", Nodes, hot),
         row("hot/ratelimit-file", Nodes, Load { rule: HOT_FILE, ..hot }),
+        row("hot/replica", Replica, Load { rule: HOT_FILE, ..hot }),
         row("hot/throttlecrab", Throttlecrab, over(Protocol::ThrottlecrabGrpc, hot)),
         row("hot/tonic", EmptyTonic, hot),
         row("http/sidecar", Sidecar, http),
@@ -141,6 +144,7 @@ pub(crate) fn all(open_rate: u32) -> Vec<Row> {
         resident("keys/10m", 10_000_000),
         row("commit/nodes", Nodes, Load { pace: Pace::Open(300), ..exact }),
         row("commit/old", OldNodes, Load { pace: Pace::Open(300), ..exact }),
+        row("peers/replica", Replica, Load { rule: FILE, ..tail }),
         row("peers/ratelimit", Ratelimit, Load { rule: FILE, ..tail }),
         row("peers/gubernator", Gubernator, over(Protocol::Gubernator, tail)),
         row("peers/gubernator-plan", Gubernator, over(Protocol::Gubernator, Load { rule: PLAN, ..tail })),

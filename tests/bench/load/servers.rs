@@ -6,7 +6,7 @@ mod peers;
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
@@ -64,7 +64,7 @@ pub(crate) fn missing(row: &Row, options: &Options) -> Option<&'static str> {
         Server::Redis => absent("redis-server"),
         Server::Throttlecrab => absent("throttlecrab-server"),
         Server::OldNodes => options.old.is_none().then_some("--old"),
-        Server::Nodes | Server::Sidecar | Server::EmptyTonic | Server::EmptyAxum => None,
+        Server::Nodes | Server::Sidecar | Server::Replica | Server::EmptyTonic | Server::EmptyAxum => None,
     }
 }
 
@@ -92,7 +92,7 @@ impl Servers {
             work,
             is_graceful: options.graceful,
             has_mtls: options.mtls,
-            has_sidecar: row.server == Server::Sidecar,
+            has_sidecar: matches!(row.server, Server::Sidecar | Server::Replica),
             node_variables: Vec::new(),
         };
         servers.write_rules(row, options)?;
@@ -111,6 +111,7 @@ impl Servers {
         match row.server {
             Server::Nodes | Server::OldNodes => servers.start_nodes(None)?,
             Server::Sidecar => servers.start_sidecar()?,
+            Server::Replica => servers.start_replica()?,
             Server::Ratelimit => {
                 servers.start_ratelimit(&installed("ratelimit")?, &installed("redis-server")?)
             }
@@ -219,9 +220,8 @@ impl Servers {
                     .split(' '),
             );
         }
-        let scheme = if self.has_mtls { "https" } else { "http" };
-        for node in 0..NODES {
-            command.args(["--upstream", &format!("{scheme}://{}", self.address(node, 0))]);
+        for upstream in self.upstreams() {
+            command.args(["--upstream", &upstream]);
         }
         command.args(["--http", &address.to_string(), "--admin", &admin.to_string()]);
         let mut sidecar = Process::spawn("the sidecar", &mut command);
@@ -229,6 +229,46 @@ impl Servers {
         self.processes.push(sidecar);
         self.addresses = vec![address];
         Ok(())
+    }
+
+    fn start_replica(&mut self) -> Result<()> {
+        self.start_nodes(None)?;
+        let mut command = self.ratelimit_command(&self.leasehold, NODES);
+        command.arg("ratelimit").env("LEASEHOLD_UPSTREAM", self.upstreams().join(","));
+        if self.has_mtls {
+            let certs = self.work.path().join("certs");
+            for (from, to) in
+                [("ca.pem", "ca.crt"), ("edge-sidecar.pem", "tls.crt"), ("edge-sidecar.key", "tls.key")]
+            {
+                fs::copy(certs.join(from), certs.join(to))?;
+            }
+            command.env("LEASEHOLD_UPSTREAM_TLS", certs);
+        }
+        let mut replica = Process::spawn("the replica", &mut command);
+        self.addresses = vec![self.address(NODES, 0)];
+        replica.wait_for_port(self.addresses[0], READY_WITHIN);
+        self.processes.push(replica);
+        Ok(())
+    }
+
+    /// With the variables of envoyproxy/ratelimit for its ports and rules.
+    fn ratelimit_command(&self, program: &Path, process: u16) -> Command {
+        let (mut command, port) =
+            (Command::new(program), |offset| self.address(process, offset).port().to_string());
+        command.envs(["HOST", "GRPC_HOST", "DEBUG_HOST"].map(|name| (name, "127.0.0.1")));
+        command.envs([("GRPC_PORT", port(0)), ("PORT", port(1)), ("DEBUG_PORT", port(ADMIN))]);
+        command.env("RUNTIME_ROOT", self.work.path()).envs([
+            ("RUNTIME_SUBDIRECTORY", "."),
+            ("RUNTIME_APPDIRECTORY", "rules"),
+            ("RUNTIME_WATCH_ROOT", "false"),
+            ("USE_STATSD", "false"),
+        ]);
+        command
+    }
+
+    fn upstreams(&self) -> Vec<String> {
+        let scheme = if self.has_mtls { "https" } else { "http" };
+        (0..NODES).map(|node| format!("{scheme}://{}", self.address(node, 0))).collect()
     }
 
     fn address(&self, process: u16, offset: u16) -> SocketAddr {

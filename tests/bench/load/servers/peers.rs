@@ -15,24 +15,14 @@ use crate::protocol::{Protocol, TOKEN_BUCKET};
 impl Servers {
     /// With Redis pipelining, which its manual recommends for throughput.
     pub(super) fn start_ratelimit(&mut self, program: &Path, redis: &Path) {
-        let port = |process, offset| self.address(process, offset).port().to_string();
+        let port = self.address(1, 0).port().to_string();
         let mut redis = Command::new(redis);
         let mut redis =
-            Process::spawn("Redis", redis.args(["--bind", "127.0.0.1", "--port", &port(1, 0), "--save", ""]));
+            Process::spawn("Redis", redis.args(["--bind", "127.0.0.1", "--port", &port, "--save", ""]));
         redis.wait_for_port(self.address(1, 0), READY_WITHIN);
-        let mut command = Command::new(program);
-        command.envs(["HOST", "GRPC_HOST", "DEBUG_HOST"].map(|name| (name, "127.0.0.1")));
-        command.envs([("GRPC_PORT", port(0, 0)), ("PORT", port(0, 1)), ("DEBUG_PORT", port(0, 2))]);
-        command.env("REDIS_URL", self.address(1, 0).to_string()).env("RUNTIME_ROOT", self.work.path()).envs(
-            [
-                ("REDIS_SOCKET_TYPE", "tcp"),
-                ("REDIS_PIPELINE_WINDOW", "150us"),
-                ("RUNTIME_SUBDIRECTORY", "."),
-                ("RUNTIME_APPDIRECTORY", "rules"),
-                ("RUNTIME_WATCH_ROOT", "false"),
-                ("USE_STATSD", "false"),
-            ],
-        );
+        let mut command = self.ratelimit_command(program, 0);
+        command.env("REDIS_URL", self.address(1, 0).to_string());
+        command.envs([("REDIS_SOCKET_TYPE", "tcp"), ("REDIS_PIPELINE_WINDOW", "150us")]);
         self.processes.push(redis);
         self.start_one("ratelimit", &mut command);
     }
