@@ -51,8 +51,8 @@ pub(super) struct PendingRequests {
     next_tag: u64,
     /// The session for ids generated here, for requests that have none.
     session: Arc<Session>,
-    /// Keyed by tag, a serial number that the response echoes.
-    open: Pending<Instant, OpenRequest>,
+    /// Keyed by tag, a serial number that the response echoes. Boxed, because a removal moves its neighbours.
+    open: Pending<Instant, Box<OpenRequest>>,
     /// When the expiry task wakes by itself.
     timer: Option<Instant>,
     /// Tags of open lease requests.
@@ -185,7 +185,7 @@ impl PendingRequests {
         let key = operation.routing_key().filter(|_| !is_probe);
         let via = key.map_or(StreamChoice::Primary, |key| self.queues.route(key, now));
         let (responder, stage) = (Some(responder), Stage::First);
-        let open = OpenRequest {
+        let open = Box::new(OpenRequest {
             id,
             operation,
             trace,
@@ -196,7 +196,7 @@ impl PendingRequests {
             stage,
             has_generated_id,
             _generated: generated,
-        };
+        });
         if self.follows_kept_report(tag, &open) && self.may_keep(&open) {
             self.pause(tag, open, now);
             return Ok(());
@@ -257,7 +257,7 @@ impl PendingRequests {
         for _ in 0..room {
             let tag = *queue.unsent.first()?;
             let OpenRequest { id, operation, trace, unsent_since, deadline, has_generated_id, .. } =
-                self.open.get_mut(tag).expect("an unsent request is open");
+                &mut **self.open.get_mut(tag).expect("an unsent request is open");
             if !packer.add(tag, *id, operation, *trace, deadline.saturating_duration_since(now).into()) {
                 break;
             }
@@ -364,11 +364,8 @@ impl PendingRequests {
         if is_kept {
             self.pause(answer.tag, open, now);
         } else if open.stage == Stage::Repeated {
-            self.open.insert(
-                answer.tag,
-                now + COPIES_END_WITHIN,
-                OpenRequest { stage: Stage::Confirmed, ..open },
-            );
+            open.stage = Stage::Confirmed;
+            self.open.insert(answer.tag, now + COPIES_END_WITHIN, open);
         }
         Some((responder?, outcome, now - sent))
     }
@@ -395,7 +392,8 @@ impl PendingRequests {
                 self.open.insert(tag, open.deadline, open);
             } else if open.responder.is_some() && self.is_passing_unsent(&open) {
                 responders.extend(open.responder.take());
-                self.open.insert(tag, now + GRACE, OpenRequest { deadline: now + GRACE, ..open });
+                open.deadline = now + GRACE;
+                self.open.insert(tag, open.deadline, open);
             } else {
                 let is_outcome_unknown = open.unsent_since.is_none() && open.stage != Stage::Confirmed;
                 if is_outcome_unknown && open.operation.has_unconfirmed_usage(&[]) {
@@ -477,25 +475,26 @@ impl PendingRequests {
         })
     }
 
-    fn pause(&mut self, tag: u64, open: OpenRequest, now: Instant) {
+    fn pause(&mut self, tag: u64, mut open: Box<OpenRequest>, now: Instant) {
         let mut due = now + REPORT_PAUSE;
         if open.responder.is_some() {
             due = due.min(open.deadline);
             self.awaited_refunds.insert(tag);
         }
-        self.open.insert(tag, due, OpenRequest { stage: Stage::Paused, ..open });
+        open.stage = Stage::Paused;
+        self.open.insert(tag, due, open);
     }
 
     /// Queues a paused request, unless it has time to wait for an earlier report.
-    fn resume(&mut self, tag: u64, open: OpenRequest, now: Instant) {
+    fn resume(&mut self, tag: u64, mut open: Box<OpenRequest>, now: Instant) {
         let has_time = open.responder.is_some() || now + REPORT_PAUSE < open.deadline;
         if has_time && self.follows_kept_report(tag, &open) {
             return self.pause(tag, open, now);
         }
         self.queues.primary.unsent.insert(tag);
         self.queues.primary.wake.notify_one();
-        let stage = if open.unsent_since.is_some() { Stage::First } else { Stage::Repeated };
-        self.open.insert(tag, open.deadline, OpenRequest { stage, ..open });
+        open.stage = if open.unsent_since.is_some() { Stage::First } else { Stage::Repeated };
+        self.open.insert(tag, open.deadline, open);
     }
 
     /// Makes them due, because a kept report has ended.
@@ -506,7 +505,7 @@ impl PendingRequests {
         }
     }
 
-    fn close(&mut self, tag: u64) -> Option<OpenRequest> {
+    fn close(&mut self, tag: u64) -> Option<Box<OpenRequest>> {
         let open = self.open.remove(tag)?;
         if let Operation::Lease { .. } = open.operation {
             self.leases.remove(&open.id);
