@@ -15,11 +15,11 @@ pub(crate) fn acquired_to_proto(acquired: &Acquired) -> proto::ExactDecisions {
     }
 }
 
-pub(crate) fn acquired_from_proto(proto: &proto::ExactDecisions) -> Acquired {
+pub(crate) fn acquired_from_proto(proto: proto::ExactDecisions) -> Acquired {
     Acquired {
         admitted: proto.admitted,
         at: Stamp(proto.at),
-        decisions: proto.decisions.iter().map(decision_from_proto).collect(),
+        decisions: proto.decisions.into_iter().map(decision_from_proto).collect(),
     }
 }
 
@@ -105,7 +105,7 @@ fn decision_to_proto(decision: &Decision) -> proto::ExactDecision {
     }
 }
 
-fn decision_from_proto(proto: &proto::ExactDecision) -> Decision {
+fn decision_from_proto(proto: proto::ExactDecision) -> Decision {
     use proto::exact_decision::Retry;
     Decision {
         allowed: proto.allowed,

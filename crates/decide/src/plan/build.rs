@@ -110,6 +110,7 @@ impl Planner<'_> {
         let copy_choice = if goes_home { CopyChoice::Home } else { copy_choice };
         let mut plan = Plan { rules_version: self.book.version, step: self.options.step, ..Plan::default() };
         plan.descriptors.reserve_exact(descriptors.len());
+        plan.reserve_demands(matches.iter().map(Vec::len).sum::<usize>().min(self.demands_max));
         let mut counters = 0;
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
             let mut answers = Vec::with_capacity(matches.len());
@@ -335,6 +336,13 @@ impl Planner<'_> {
 }
 
 impl Plan {
+    fn reserve_demands(&mut self, count: usize) {
+        self.limits.reserve_exact(count);
+        self.terms.reserve_exact(count);
+        self.demands.reserve_exact(count);
+        self.answer_positions.reserve_exact(count);
+    }
+
     /// The batch index of the limit that the owner enforces. A batch carries equal limits once.
     fn limit(
         &mut self,

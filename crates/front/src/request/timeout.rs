@@ -54,12 +54,15 @@ pub(crate) async fn reset_within(
 
 /// Awaits the future for at most `limit`. A future that is ready at once costs no timer.
 pub(crate) async fn within<F: Future>(mut future: Pin<&mut F>, limit: Duration) -> Option<F::Output> {
-    let mut timer = None;
+    let mut timer = pin!(None);
     poll_fn(|cx| {
         if let Poll::Ready(output) = future.as_mut().poll(cx) {
             return Poll::Ready(Some(output));
         }
-        timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit))).as_mut().poll(cx).map(|()| None)
+        if timer.is_none() {
+            timer.set(Some(tokio::time::sleep(limit)));
+        }
+        timer.as_mut().as_pin_mut().expect("it was just set").poll(cx).map(|()| None)
     })
     .await
 }

@@ -41,7 +41,7 @@ impl<D: Decider> RlsService<D> {
     {
         let call = unary::read(&parts.headers, body).await;
         let mut mode = QuotaMode::Default;
-        let result = match call.and_then(|message| Call::decode(&*message).map_err(unary::undecodable)) {
+        let result = match call.and_then(|message| Call::decode(message).map_err(unary::undecodable)) {
             Ok(call) => {
                 mode = call.quota_mode().unwrap_or(mode);
                 let decided = self.decide(&call, &parts.extensions, budget(&parts.headers)).await;

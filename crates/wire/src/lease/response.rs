@@ -77,7 +77,7 @@ impl TryFrom<proto::LeaseAnswer> for Answer {
             // A kind from a later version, so the outcome is unknown here.
             None => Outcome::Unanswered(UndecidedReason::Unreachable),
             Some(Proto::Granted(granted)) => granted_from_proto(&granted)?,
-            Some(Proto::Decided(decided)) => Outcome::Acquired(reply::acquired_from_proto(&decided)),
+            Some(Proto::Decided(decided)) => Outcome::Acquired(reply::acquired_from_proto(decided)),
             Some(Proto::Refunded(refunded)) => Outcome::Refunded(refunded.units),
             Some(Proto::Reset(cleared)) => Outcome::Reset(cleared),
             // A refusal from a later version is also treated as an unknown outcome.
