@@ -12,6 +12,7 @@ mod policy;
 mod queued;
 mod rule_changes;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use leasehold_lease::recall::Notice;
 use leasehold_lease::{CellHandle, KeyCell, LeaseReply, Settings as WalletSettings};
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Limit, Operation};
+use leasehold_model::future::box_in_place;
 use leasehold_model::{BootTime, Key, ShardId, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled};
 use tokio::time::Instant;
@@ -203,7 +205,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let _outdates_limits = self.outdate_limits_if_rules_change(&proposal);
         // The `Count` demands of envoyproxy/ratelimit files are decided independently of each other.
         match self.independent_counts(&proposal) {
-            Some(counts) => Box::pin(self.decide_counts(counts, deadline)).await,
+            Some(counts) => box_in_place(|| self.decide_counts(counts, deadline)).await,
             None => self.decide_together(proposal, deadline).await,
         }
     }
@@ -219,7 +221,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         };
         match self.queues_for_lease(acquire, &proposal, deadline) {
             // Boxed, so that the future of a quiet key's request does not carry its size.
-            Some((demand, policy)) => Box::pin(self.await_lease(proposal, demand, policy, deadline)).await,
+            Some((demand, policy)) => {
+                box_in_place(|| self.await_lease(proposal, demand, policy, deadline)).await
+            }
             None => self.check(&proposal, deadline).await,
         }
     }
@@ -331,8 +335,9 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         deadline: Option<Instant>,
     ) -> Result<ProposalReply, ProposeError> {
         let span = leasehold_observe::child!("wallet", leasehold.source = tracing::field::Empty);
-        let proposed =
-            self.decide(proposal, self.deadline_or_default(deadline)).instrument(span.clone()).await;
+        let deadline = self.deadline_or_default(deadline);
+        // Pinned first, because `instrument` would copy the future.
+        let proposed = pin!(self.decide(proposal, deadline)).instrument(span.clone()).await;
         if !span.is_none() {
             span.record("leasehold.source", source_name(&proposed));
         }

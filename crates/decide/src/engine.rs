@@ -19,6 +19,7 @@ use std::time::Duration;
 use leasehold_limit::KeySecret;
 use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, Verdict};
 use leasehold_limit::rules::{Domain, Matched, Mismatch, Rule, RuleBook};
+use leasehold_model::future::box_in_place;
 use leasehold_model::{Key, RequestId};
 use leasehold_shard::{Acquire, Batch, Command, REFUND_SALT, REPORT_SALT, Refusal, Reply, Reset};
 use tokio::time::Instant;
@@ -219,7 +220,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         mut options: CheckOptions<'a>,
     ) -> Result<Answer, CheckError> {
         let turn = match options.order {
-            Some(order) => Box::pin(self.await_turn(order, request, &mut options)).await,
+            Some(order) => box_in_place(|| self.await_turn(order, request, &mut options)).await,
             None => None,
         };
         let span = leasehold_observe::child!(
@@ -239,7 +240,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                         CheckProgress::Waiting(rest) => rest.await,
                     }
                 };
-                Box::pin(self.or_under_replaced_rules(request, options, rest, again))
+                box_in_place(|| self.or_under_replaced_rules(request, options, rest, again))
                     .instrument(span.clone())
                     .await
             }
@@ -287,7 +288,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 return Err(overloaded("the domain holds as many counters as it may"));
             }
             *plan = rebuilt()?;
-            Box::pin(self.omit_new_counters(plan, deadline)).await?;
+            box_in_place(|| self.omit_new_counters(plan, deadline)).await?;
         }
     }
 
@@ -334,7 +335,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         if !plan.charges_owners() {
             // Boxed, so that the future of a plain check does not carry its size.
-            return Box::pin(self.preview_or_refuse(plan, id, deadline)).await;
+            return box_in_place(|| self.preview_or_refuse(plan, id, deadline)).await;
         }
         if plan.is_refused() {
             plan.reduce_to_unconditional();

@@ -2,6 +2,7 @@
 //!
 //! Invariant: nothing here panics or wraps. Arithmetic saturates, and units are part of the types.
 
+pub mod future;
 pub mod hash;
 mod id;
 pub mod planted;

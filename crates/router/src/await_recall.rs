@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use leasehold_lease::recall;
+use leasehold_model::future::box_in_place;
 use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Reply};
 
 use crate::time::timeout_at;
@@ -65,7 +66,7 @@ where
         }
         let wait = wait.get_or_insert_with(|| Wait::new(timer.now(), deadline()));
         let is_final = |reply: &Reply| !reply.is_provisional(&batch.limits, acquire);
-        match Box::pin(wait.poll(timer, || preview(acquire), is_final)).await {
+        match box_in_place(|| wait.poll(timer, || preview(acquire), is_final)).await {
             polled if is_deferred => is_last = polled.is_none(),
             // Another attempt could only turn this denial into a timeout, which may fail open.
             Some(Reply::Acquired(denied)) if !denied.admitted && !changes_when_refused(&batch.limits) => {
@@ -93,7 +94,9 @@ pub async fn preview<E, P: Future<Output = Result<Reply, E>>>(
     if is_final(&first) {
         return Ok(first);
     }
-    Ok(Box::pin(Wait::new(timer.now(), deadline).poll(timer, preview, is_final)).await.unwrap_or(first))
+    Ok(box_in_place(|| Wait::new(timer.now(), deadline).poll(timer, preview, is_final))
+        .await
+        .unwrap_or(first))
 }
 
 /// Repeats a provisionally denied `attempt` until it `is_final`, for a caller that has no router to wait for it. An attempt

@@ -122,7 +122,7 @@ impl<H: Host> ShardCall<H> {
         let call = self.router.shard_call(self.shard, late::refusal_to_store(&self.batch, reply)?);
         let is_hit = matches!(&call.batch.commands[..], [Command::Acquire(acquire)] if late::only_counts_hits(&call.batch.limits, acquire));
         let grace_end = late::grace_end(&call.batch.limits, deadline);
-        let store = Uncancellable::new(self.router.host(), async move { call.reply(grace_end).await });
+        let store = Uncancellable::new(self.router.host(), || async move { call.reply(grace_end).await });
         (!is_hit).then_some(store)
     }
 

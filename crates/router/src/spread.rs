@@ -19,6 +19,7 @@ use leasehold_control::FeatureLevels;
 use leasehold_limit::CommitMode;
 use leasehold_limit::late::WhenLate;
 use leasehold_model::ShardId;
+use leasehold_model::future::box_in_place;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Refund, Refusal, Reply, Reset};
 
@@ -66,7 +67,9 @@ impl<H: Host> Router<H> {
         // counters.
         // The rare paths are boxed, so that the future of a plain check does not carry their size.
         match self.request_id_registration(&batch) {
-            Some(registration) => Box::pin(self.register_and_dispatch(batch, registration, routing)).await,
+            Some(registration) => {
+                box_in_place(|| self.register_and_dispatch(batch, registration, routing)).await
+            }
             None => self.dispatch(batch, routing).await,
         }
     }
@@ -82,7 +85,7 @@ impl<H: Host> Router<H> {
             let (limits, commands) =
                 (divided.limits.clone(), vec![Command::Acquire(divided.acquire.clone())]);
             let batch = Batch { limits, commands, ..batch };
-            let mut replies = Box::pin(self.spread(batch, shards, deadline)).await?;
+            let mut replies = box_in_place(|| self.spread(batch, shards, deadline)).await?;
             replies.iter_mut().for_each(|reply| divided.merge(reply));
             return Ok(replies);
         }
@@ -92,7 +95,7 @@ impl<H: Host> Router<H> {
             }
             let report =
                 self.run_across_shards(batch, shards, deadline.max(self.host().now() + REPORT_MAX), permit);
-            return Box::pin(timeout_at(self.host(), deadline, report))
+            return box_in_place(|| timeout_at(self.host(), deadline, report))
                 .await
                 .unwrap_or(Err(RequestError::Deadline));
         }
@@ -133,14 +136,14 @@ impl<H: Host> Router<H> {
         deadline: Time,
     ) -> Result<Vec<Reply>, RequestError> {
         let (host, call_ends) = (self.host(), late::grace_end(&call.batch().limits, deadline));
-        let work = async move { (call.replies(deadline, call_ends).await, call) };
+        let work = || async move { (call.replies(deadline, call_ends).await, call) };
         let (replies, call) =
             timeout_at(host, deadline, Uncancellable::new(host, work)).await.ok_or(RequestError::Deadline)?;
         // Any later, a sidecar could time out and fail open.
         let halfway = arrived + deadline.since(arrived) / 2;
         if let Ok([refusal]) = replies.as_deref()
             && let Some(store) = call.store_refusal(refusal, deadline)
-            && let Some(Ok(stored)) = Box::pin(timeout_at(host, halfway, store)).await
+            && let Some(Ok(stored)) = box_in_place(|| timeout_at(host, halfway, store)).await
         {
             return Ok(vec![stored]);
         }
@@ -160,7 +163,8 @@ impl<H: Host> Router<H> {
         let Some(divided) = self.divide_among_shares(limits, acquire) else {
             return self.preview_parts(limits, acquire, deadline).await;
         };
-        let mut reply = Box::pin(self.preview_parts(&divided.limits, &divided.acquire, deadline)).await?;
+        let mut reply =
+            box_in_place(|| self.preview_parts(&divided.limits, &divided.acquire, deadline)).await?;
         divided.merge(&mut reply);
         Ok(reply)
     }
@@ -195,7 +199,7 @@ impl<H: Host> Router<H> {
             && self.supports_queries()
             && let Some(Command::Acquire(acquire)) = batch.commands.pop()
         {
-            return Ok(vec![Box::pin(self.run_check(batch, acquire, shards, deadline)).await?]);
+            return Ok(vec![box_in_place(|| self.run_check(batch, acquire, shards, deadline)).await?]);
         }
         let permit = self.multi_shard_permit(is_report(&batch))?;
         self.run_across_shards(batch, shards, deadline, permit).await
@@ -210,7 +214,7 @@ impl<H: Host> Router<H> {
         permit: Permit,
     ) -> Uncancellable<'_, H, Result<Vec<Reply>, RequestError>> {
         let router = self.clone();
-        Uncancellable::new(self.host(), async move {
+        Uncancellable::new(self.host(), || async move {
             let _permit = permit;
             router.one_by_one(&batch, shards, deadline).await
         })
@@ -228,11 +232,12 @@ impl<H: Host> Router<H> {
                 Command::Acquire(acquire) => {
                     MultiShardAcquire::new(self, batch, acquire, shards, deadline, None).run().await
                 }
-                Command::Refund(refund) => Box::pin(self.refund(refund, shards, deadline)).await,
-                Command::Reset(reset) => Box::pin(self.reset(reset, shards, deadline)).await,
+                Command::Refund(refund) => box_in_place(|| self.refund(refund, shards, deadline)).await,
+                Command::Reset(reset) => box_in_place(|| self.reset(reset, shards, deadline)).await,
                 Command::Lease(lease) => {
                     let shard = shards.of(lease.ask.key);
-                    Box::pin(self.call_one(shard, batch.limits.clone(), command.clone(), deadline)).await
+                    box_in_place(|| self.call_one(shard, batch.limits.clone(), command.clone(), deadline))
+                        .await
                 }
             };
             replies.push(answered.map_err(|error| error.outcome_unknown_if(!replies.is_empty()))?);

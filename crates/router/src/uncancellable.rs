@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::future::{BoxFuture, FutureExt as _};
+use leasehold_model::future::box_in_place;
 
 use crate::Host;
 
@@ -14,8 +15,8 @@ pub(crate) struct Uncancellable<'a, H: Host, T: 'static> {
 }
 
 impl<'a, H: Host, T> Uncancellable<'a, H, T> {
-    pub(crate) fn new(host: &'a H, work: impl Future<Output = T> + Send + 'static) -> Self {
-        Self { host, work: Some(Box::pin(work)) }
+    pub(crate) fn new<F: Future<Output = T> + Send + 'static>(host: &'a H, work: impl FnOnce() -> F) -> Self {
+        Self { host, work: Some(box_in_place(work)) }
     }
 }
 

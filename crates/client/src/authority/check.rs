@@ -12,6 +12,7 @@ use leasehold_limit::check::Source;
 use leasehold_limit::late::{self, WhenLate};
 use leasehold_limit::{Decision, Operation, RetryAfter};
 use leasehold_model::Key;
+use leasehold_model::future::box_in_place;
 use leasehold_router::{Time, await_recall};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
 use smallvec::{SmallVec, smallvec};
@@ -131,7 +132,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         if refused.is_empty() && !is_provisional(proposal, &proposed) {
             return Ok(proposed);
         }
-        Ok(Box::pin(self.retry_denied(proposal, (proposed, refused), started, deadline)).await)
+        Ok(box_in_place(|| self.retry_denied(proposal, (proposed, refused), started, deadline)).await)
     }
 
     /// Asks again once recalled or requested tokens have arrived. The denial stands if that fails: an error could fail open.

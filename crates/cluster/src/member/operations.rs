@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use leasehold_control as control;
+use leasehold_model::future::box_in_place;
 use leasehold_model::{NodeId, RequestId, ShardId, Stamp, TenantId};
 use leasehold_router::RequestError;
 use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
@@ -33,7 +34,7 @@ impl Cluster {
         batch: Batch,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Vec<Reply>, RequestError>> {
-        Box::pin(async move { self.0.services()?.router.propose(batch, deadline).await })
+        box_in_place(|| async move { self.0.services()?.router.propose(batch, deadline).await })
     }
 
     /// Decides a check of one counter at once, if this node leads its shard and needs no commit first. `id` is that of a
@@ -60,7 +61,7 @@ impl Cluster {
         acquire: &'a Acquire,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Reply, RequestError>> {
-        Box::pin(async move { self.0.services()?.router.preview(limits, acquire, deadline).await })
+        box_in_place(|| async move { self.0.services()?.router.preview(limits, acquire, deadline).await })
     }
 
     /// Submits a command to the control group.

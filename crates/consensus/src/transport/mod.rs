@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_model::NodeId;
+use leasehold_model::future::box_in_place;
 use leasehold_task::Resolver;
 use parking_lot::{Mutex, RwLock};
 use rand::SeedableRng;
@@ -150,7 +151,7 @@ where
     A: Future<Output = Result<Bytes, Refusal>> + Send + 'static,
 {
     fn handle(&self, call: Incoming) -> Answer {
-        Box::pin(self(call))
+        box_in_place(|| self(call))
     }
 }
 

@@ -4,13 +4,14 @@
 //! left unread. Replies can be out of order.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
 use leasehold_connections::{Slot, Slots};
 use leasehold_model::NodeId;
+use leasehold_model::future::box_in_place;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -164,7 +165,8 @@ async fn receive(
                 let call = Incoming { from, group, deadline: Instant::now() + within, payload };
                 match Arc::clone(&permits).try_acquire_owned() {
                     Ok(permit) => {
-                        start(answer(Arc::clone(inner), id, kind, call, queue.clone(), permit));
+                        let (inner, queue) = (Arc::clone(inner), queue.clone());
+                        start(box_in_place(|| answer(inner, id, kind, call, queue, permit)));
                         continue;
                     }
                     Err(_) => Frame::Reply { id, outcome: Err(Refusal::Busy) },
@@ -181,8 +183,7 @@ async fn receive(
 }
 
 /// Runs a call here until it first waits, and only then gives it a task. Most forwarded checks never wait.
-fn start(call: impl Future<Output = ()> + Send + 'static) {
-    let mut call = Box::pin(call);
+fn start(mut call: Pin<Box<dyn Future<Output = ()> + Send>>) {
     // As in a task of its own, a panic ends only this call.
     let polled =
         catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(&mut Context::from_waker(Waker::noop()))));

@@ -12,6 +12,7 @@ use std::time::Duration;
 use leasehold_limit::Decision;
 use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
 use leasehold_limit::late::WhenLate;
+use leasehold_model::future::box_in_place;
 use leasehold_model::{Key, Nanos};
 use tokio::time::{Instant, timeout_at};
 
@@ -74,18 +75,20 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let mut plan = planner.plan()?;
         let down = self.keys_with_owner_down(&planner, &plan, timing.deadline);
         if !down.is_empty() || !self.try_decide_locally(&mut plan, request, &options) {
-            return Ok(CheckProgress::Waiting(Box::pin(async move {
+            return Ok(CheckProgress::Waiting(box_in_place(|| async move {
                 let planner = self.planner(&active, request, &options, timing);
                 let status = match planner.plan_on_local_copies(&plan).map(Box::new) {
                     None => self.decide_by_owners(&planner, &mut plan, &down, timing.deadline).await,
                     Some(to_preview) => {
-                        Box::pin(self.decide_after_preview(
-                            &planner,
-                            &mut plan,
-                            *to_preview,
-                            &down,
-                            timing.deadline,
-                        ))
+                        box_in_place(|| {
+                            self.decide_after_preview(
+                                &planner,
+                                &mut plan,
+                                *to_preview,
+                                &down,
+                                timing.deadline,
+                            )
+                        })
                         .await
                     }
                 };
@@ -107,7 +110,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         self.record_metrics(&active, &planner, &answer, timing);
         Ok(match timing.shaper_delay_max.and_then(|_| shaping::turn(&answer)) {
             None => CheckProgress::Decided(answer),
-            Some(_) => CheckProgress::Waiting(Box::pin(self.delay_until_turn(answer, timing))),
+            Some(_) => CheckProgress::Waiting(box_in_place(|| self.delay_until_turn(answer, timing))),
         })
     }
 
@@ -250,7 +253,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 return Ok(PlanStatus::Unreachable);
             }
             // Boxed, so that the future of a healthy request does not carry its size.
-            Box::pin(self.decide_in_partial_outage(planner, plan, down, deadline)).await
+            box_in_place(|| self.decide_in_partial_outage(planner, plan, down, deadline)).await
         } else if self.record_in_background(planner, plan, deadline) {
             Ok(PlanStatus::Unreachable)
         } else if self.charge_if_overdue(planner, plan, deadline) {
@@ -260,7 +263,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             && !plan.only_peeks()
             && !plan.is_dry_run()
         {
-            Box::pin(self.decide_beside_best_effort(planner, plan, deadline)).await
+            box_in_place(|| self.decide_beside_best_effort(planner, plan, deadline)).await
         } else {
             self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await
         }

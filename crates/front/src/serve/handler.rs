@@ -8,6 +8,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use http::{Method, Request, Response};
 use http_body_util::Either;
+use leasehold_model::future::box_in_place;
 use leasehold_wire::proto::leasehold::v1::lease_service_server::LeaseService;
 use tower::ServiceExt;
 
@@ -34,7 +35,7 @@ pub(crate) trait DynHandler: Send + Sync {
 
 impl<D: Handler> DynHandler for D {
     fn answer_boxed(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<ResponseBody>> {
-        Box::pin(self.answer(request))
+        box_in_place(|| self.answer(request))
     }
 }
 

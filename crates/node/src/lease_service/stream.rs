@@ -16,6 +16,7 @@ use leasehold_decide::{ProposeError, Region, top_keys};
 use leasehold_lease::recall::Notice;
 use leasehold_lease::{EdgeId, LeaseRequest};
 use leasehold_model::NodeId;
+use leasehold_model::future::box_in_place;
 use leasehold_shard::{Batch, Refusal, Reply};
 use leasehold_wire::lease::{
     Answer, BatchedRequest, COPIES_LEVEL, DIRECT_LEVEL, Hello, KeySample, LeaseProtoError, Outcome,
@@ -319,9 +320,10 @@ impl<O: Owners> SidecarStream<O> {
                 (planner.plan(id, what), Arc::clone(&self.shared), Arc::clone(&permits));
             // The span's name, `lend`, stands for serving a sidecar.
             let span = leasehold_observe::follow!(trace, "lend", otel.kind = "server");
-            self.in_flight.push(Box::pin(async move {
+            self.in_flight.push(box_in_place(|| async move {
                 let _permits = permits;
-                Answer { tag, outcome: execute(&shared, work, deadline).instrument(span).await }
+                let executed = pin!(execute(&shared, work, deadline));
+                Answer { tag, outcome: executed.instrument(span).await }
             }));
         }
     }

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use futures_util::future::{FutureExt as _, join, join_all};
 use leasehold_limit::late::{GRACE, lockout_grace};
 use leasehold_limit::{Decision, Operation, TokenRequest};
+use leasehold_model::future::box_in_place;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Refusal, Reply};
 
@@ -43,6 +44,8 @@ pub(super) struct MultiShardAcquire<'a, H> {
     router: &'a Router<H>,
     batch: &'a Batch,
     id_chosen_by: IdChosenBy,
+    /// Whether the cluster's feature level has request binding.
+    supports_binding: bool,
     /// The hash of the whole request, if the parts under its id carry it.
     digest: Option<u64>,
     /// In the order in which they are asked.
@@ -69,11 +72,12 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     ) -> Self {
         let mut parts = split_acquire(&batch.limits, acquire, shards);
         let id_chosen_by = IdChosenBy::of(acquire.id, &batch.settled);
+        let supports_binding = router.supports_request_binding();
         // Hits are never rolled back, and a part with a digest always commits.
         let carries_digest = id_chosen_by != IdChosenBy::Node
             && !(late::only_counts_hits(&batch.limits, acquire) && router.supports_queries())
             && (parts.len() > 1 || acquire.is_part(&batch.limits))
-            && router.supports_request_binding();
+            && supports_binding;
         if carries_digest || id_chosen_by != IdChosenBy::Caller {
             router.0.recent_refusals.lock().sort(&mut parts, router.host().now());
         }
@@ -85,6 +89,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             router,
             batch,
             id_chosen_by,
+            supports_binding,
             digest,
             parts,
             goes_alone: None,
@@ -114,20 +119,20 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             if let Some(bursts) = &bursts
                 && let Some(first) = self.first_with_burst(bursts)
             {
-                Box::pin(self.put_scarcest_first(first, bursts)).await;
+                box_in_place(|| self.put_scarcest_first(first, bursts)).await;
             }
             let has_later_shaper = self.parts.iter().skip(1).any(Part::has_enforced_shaper);
-            let _turn = if has_later_shaper && self.router.supports_request_binding() {
-                Box::pin(self.put_full_shaper_first()).await
+            let _turn = if has_later_shaper && self.supports_binding {
+                box_in_place(|| self.put_full_shaper_first()).await
             } else {
                 None
             };
             if !self.has_short_timeout()
                 && let Some(shaper) = self.parts.iter().position(Part::has_shaper)
                 && !self.parts[shaper].has_enforced_shaper()
-                && self.router.supports_request_binding()
+                && self.supports_binding
             {
-                Box::pin(self.preview_after_shadow_shaper(shaper)).await;
+                box_in_place(|| self.preview_after_shadow_shaper(shaper)).await;
             }
             self.in_rounds().await
         }
@@ -288,7 +293,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                 worst = worst.filter(|_| !is_unknown).or(Some(failure));
             }
             if let Some(denied) = denied {
-                return Ok(Reply::Acquired(Box::pin(self.refused(passed, denied)).await));
+                return Ok(Reply::Acquired(box_in_place(|| self.refused(passed, denied)).await));
             }
             let has_failed_closed = self.check.is_some_and(RunningCheck::is_aborted);
             let Some(failure) = worst.or(has_failed_closed.then_some(Err(RequestError::Deadline))) else {
@@ -309,11 +314,9 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
                 {
                     self.parts.iter_mut().for_each(Part::roll_back_reports_too);
                 }
-                Box::pin(self.router.roll_back(
-                    self.parts.iter().zip(&passed).collect(),
-                    None,
-                    self.deadline,
-                ))
+                box_in_place(|| {
+                    self.router.roll_back(self.parts.iter().zip(&passed).collect(), None, self.deadline)
+                })
                 .await;
             }
             return failure.map_err(|error| error.outcome_unknown_if(!rolls_back && !passed.is_empty()));
@@ -395,7 +398,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             };
             // An earlier attempt may have charged it, and the caller has no reason to retry.
             let retried = denial.map(|_| part.clone());
-            let write = async move {
+            let write = || async move {
                 let reply = call.reply(deadline).await;
                 match (retried, &reply) {
                     (Some(part), Ok(Reply::Acquired(acquired))) => {

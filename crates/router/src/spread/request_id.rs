@@ -154,7 +154,7 @@ impl<H: Host> Router<H> {
         let settled = vec![Settled { session: id.session, below: id.seq.saturating_add(1) }];
         let nothing = super::single_command_batch(Vec::new(), Command::Reset(Reset { keys: Vec::new() }));
         let (call, now) = (self.shard_call(shard, Batch { settled, ..nothing }), self.host().now());
-        let withdraw = async move { call.reply(deadline + GRACE).await };
+        let withdraw = || async move { call.reply(deadline + GRACE).await };
         let until = now + deadline.since(now) / REGISTRATION_TIME_DIVISOR;
         timeout_at(self.host(), until, Uncancellable::new(self.host(), withdraw)).await;
     }
@@ -165,7 +165,7 @@ impl<H: Host> Router<H> {
         let wait_until = if is_down { now } else { wait_until };
         let (router, call) = (self.clone(), self.shard_call(shard, batch));
         // It outlives a short wait, to tell a slow shard from one that is down.
-        let register = async move {
+        let register = || async move {
             let reply = call.reply(wait_until.max(now + GRACE)).await;
             let mut failed = router.0.failed_registrations.lock();
             if reply.is_ok() {

@@ -73,7 +73,7 @@ impl<H: Host> Router<H> {
             let (router, shard, id, items) =
                 (self.clone(), part.shard, part.acquire.id, rollback_items(part, acquired));
             if !items.is_empty() {
-                let rollback = async move { router.send_rollback(shard, items, id, denial).await };
+                let rollback = || async move { router.send_rollback(shard, items, id, denial).await };
                 tasks.push(Uncancellable::new(self.host(), rollback));
             }
         }

@@ -134,7 +134,7 @@ impl<H: Host> Router<H> {
             is_admitted: OnceLock::new(),
         });
         let (host, router, running) = (self.host(), self.clone(), Arc::clone(&check));
-        let mut work = Uncancellable::new(host, async move {
+        let mut work = Uncancellable::new(host, || async move {
             let (_permit, RunningCheck { batch, acquire, .. }) = (permit, &*running);
             MultiShardAcquire::new(&router, batch, acquire, shards, deadline, Some(&running)).run().await
         });

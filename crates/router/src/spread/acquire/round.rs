@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, join, join_all, select};
 use leasehold_limit::Operation;
+use leasehold_model::future::box_in_place;
 use leasehold_shard::Reply;
 
 use super::{IdChosenBy, MultiShardAcquire, Part, RunningCheck};
@@ -36,7 +37,7 @@ enum Overlap {
 impl<H: Host> MultiShardAcquire<'_, H> {
     /// Sends the round that begins with the part `first`. A part that overtakes others meanwhile is moved to its end.
     pub(super) async fn next_round(&mut self, first: usize, started: Time) -> Replies<H> {
-        let lengths = if self.router.supports_request_binding() {
+        let lengths = if self.supports_binding {
             self.router.0.recent_refusals.lock().round_lengths(&self.parts[first..], self.goes_alone, started)
         } else {
             vec![1; self.parts.len() - first]
@@ -53,7 +54,7 @@ impl<H: Host> MultiShardAcquire<'_, H> {
                 Either::Left((replies, _)) => return replies,
                 Either::Right((index, round)) => {
                     let call = self.part_call(&self.parts[index], Operation::Bind, true);
-                    let results = join(round, Box::pin(self.reply(&self.parts[index], &call))).await;
+                    let results = join(round, box_in_place(|| self.reply(&self.parts[index], &call))).await;
                     (index, call, results)
                 }
             };
@@ -115,7 +116,7 @@ impl<H: Host> MultiShardAcquire<'_, H> {
             // It could send the overtaking part a second time.
             return Box::pin(std::future::ready(Vec::new()));
         }
-        Box::pin(self.round(first, lengths, Overlap::Begun))
+        box_in_place(|| self.round(first, lengths, Overlap::Begun))
     }
 
     async fn until_predicted_to_pass(
@@ -131,7 +132,7 @@ impl<H: Host> MultiShardAcquire<'_, H> {
         for (part, (call, has_passed)) in self.parts[first..].iter().zip(calls) {
             let until = self.check.filter(|_| part.is_optional).map_or(self.deadline, |check| check.halfway);
             while !has_passed.load(Relaxed) {
-                let will_pass = Box::pin(call.will_pass(&part.acquire, until)).await
+                let will_pass = box_in_place(|| call.will_pass(&part.acquire, until)).await
                     || (part.is_optional && host.now() >= until);
                 // A refused check is still here while its refusal is stored. A late one's rounds may as well take turns.
                 if self.check.is_some_and(RunningCheck::is_refused)

@@ -36,7 +36,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     pub(super) fn join_bursts(&self) -> Option<BurstGuard<'a>> {
         let may_reorder = self.parts.len() > 1
             && self.batch.limits.iter().all(|spec| !spec.limit.has_owner_region())
-            && self.router.supports_request_binding();
+            && self.supports_binding;
         let weights =
             self.parts.iter().flat_map(charges).map(|(demand, limit)| (demand.key, weight(demand, limit)));
         may_reorder.then(|| self.router.0.bursts.join(weights))
