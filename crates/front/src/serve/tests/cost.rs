@@ -162,6 +162,6 @@ fn a_check_of_one_attribute_takes_few_allocations_and_a_small_future() {
         cost(&fake, framed(&grpc_check_request()), |parts, body| limiter.serve_check(parts, body)),
         cost(&fake, text, async |parts, body| json.check(&parts, body).await),
     ];
-    assert_eq!(costs.map(|(allocations, _)| allocations), [15, 11, 16], "over RLS, gRPC and HTTP");
+    assert_eq!(costs.map(|(allocations, _)| allocations), [14, 11, 16], "over RLS, gRPC and HTTP");
     assert!(costs.iter().all(|(_, future_bytes)| *future_bytes <= 4096), "{costs:?}");
 }
