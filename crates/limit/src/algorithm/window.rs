@@ -73,14 +73,28 @@ impl Windows<'_> {
         }
     }
 
-    /// Decides `wanted` in a window with this usage.
-    fn answer(
-        &self,
-        (used, bounds): (u64, Bounds),
-        at: Stamp,
-        wanted: TokenRange,
-        out: Outstanding<'_>,
-    ) -> Decision {
+    /// Converts a state from the `old` windows. If the old and new window overlap, the whole count is kept, because its
+    /// distribution is unknown.
+    pub(super) fn carry_over(&self, old: &Self, state: &mut WindowState, at: Stamp) {
+        if self.period == old.period && self.window == old.window && self.billing_day == old.billing_day {
+            return;
+        }
+        let start = self.bounds(at.max(state.start)).start;
+        let overlaps = old.bounds(state.start).until_end > start.since(state.start);
+        *state = WindowState { start, count: if overlaps { state.count } else { 0 } };
+    }
+}
+
+impl AlgorithmOps for Windows<'_> {
+    type State = WindowState;
+
+    fn cap(&self) -> u64 {
+        self.n
+    }
+
+    fn decide(&self, state: &WindowState, at: Stamp, wanted: TokenRange, out: Outstanding<'_>) -> Decision {
+        let (used, bounds) = self.used(state, at, out.units());
+        let at = at.max(state.start);
         let left = self.n.saturating_sub(used);
         let grant = wanted.grant(left);
         let remaining = left - grant.units;
@@ -105,42 +119,9 @@ impl Windows<'_> {
         }
     }
 
-    /// Converts a state from the `old` windows. If the old and new window overlap, the whole count is kept, because its
-    /// distribution is unknown.
-    pub(super) fn carry_over(&self, old: &Self, state: &mut WindowState, at: Stamp) {
-        if self.period == old.period && self.window == old.window && self.billing_day == old.billing_day {
-            return;
-        }
-        let start = self.bounds(at.max(state.start)).start;
-        let overlaps = old.bounds(state.start).until_end > start.since(state.start);
-        *state = WindowState { start, count: if overlaps { state.count } else { 0 } };
-    }
-}
-
-impl AlgorithmOps for Windows<'_> {
-    type State = WindowState;
-
-    fn cap(&self) -> u64 {
-        self.n
-    }
-
-    fn decide(&self, state: &WindowState, at: Stamp, wanted: TokenRange, out: Outstanding<'_>) -> Decision {
-        self.answer(self.used(state, at, out.units()), at.max(state.start), wanted, out)
-    }
-
     fn charge(&self, state: &mut WindowState, at: Stamp, cost: u64) {
         let (used, bounds) = self.used(state, at, 0);
         *state = WindowState { start: bounds.start, count: used.saturating_add(cost) };
-    }
-
-    /// Looks the window up once.
-    fn acquire(&self, state: &mut WindowState, at: Stamp, wanted: TokenRange) -> Decision {
-        let (used, bounds) = self.used(state, at, 0);
-        let decision = self.answer((used, bounds), at.max(state.start), wanted, Outstanding::NONE);
-        if decision.granted > 0 {
-            *state = WindowState { start: bounds.start, count: used + decision.granted };
-        }
-        decision
     }
 
     /// Credits the window that was charged, while it is the one being counted.

@@ -52,7 +52,12 @@ fn reply_to_proto(reply: &Reply) -> Proto {
 
 fn reply_from_proto(index: usize, proto: Proto) -> Result<Reply, SnapshotError> {
     Ok(match proto {
-        Proto::Acquired(acquired) => Reply::Acquired(reply::acquired_from_proto(acquired)),
+        Proto::Acquired(acquired) => {
+            // It stays in memory for the retry window, and the decoder leaves room for more decisions.
+            let mut acquired = reply::acquired_from_proto(acquired);
+            acquired.decisions.shrink_to_fit();
+            Reply::Acquired(acquired)
+        }
         Proto::Refunded(refunded) => Reply::Refunded(refunded.units),
         Proto::Reset(reset) => Reply::Reset(reset.held),
         Proto::Leased(leased) => {
