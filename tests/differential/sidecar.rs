@@ -170,9 +170,14 @@ impl Owners for Routed {
         Some(cluster.notices[*index].subscribe())
     }
 
-    async fn apply(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
+    async fn apply(&self, batch: Batch, deadline: Instant) -> Result<Reply, ProposeError> {
         let deadline = self.0.host().cluster.clock.time(deadline);
-        self.0.propose(batch, deadline).await.map_err(|_| ProposeError::Unreachable)
+        self.0
+            .propose(batch, deadline)
+            .await
+            .ok()
+            .and_then(|mut replies| replies.pop())
+            .ok_or(ProposeError::Unreachable)
     }
 
     async fn peek(

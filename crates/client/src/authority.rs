@@ -25,10 +25,11 @@ use leasehold_model::future::box_in_place;
 use leasehold_model::{BootTime, Key, ShardId, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, Settled};
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use crate::counts::Meters;
-use crate::holder::{Holder, LeasePolicy, Spent, SubLeaseState};
+use crate::holder::{Holder, LeasePolicy, Spent};
 use crate::reserves::ReserveDemand;
 use crate::upstream::outlasts_deadline;
 use crate::{Clock, Counts, LeaseError, LocalDecision, Upstream, UpstreamRequest};
@@ -58,7 +59,8 @@ impl Default for AuthoritySettings {
 /// Spends leases, and asks its upstream for the rest.
 #[derive(Debug)]
 pub struct LeaseAuthority<U: Upstream> {
-    holder: Holder<U>,
+    holder: Arc<Holder<U>>,
+    _driver: AbortOnDropHandle<()>,
     hot_keys: HotKeyDetector,
     meters: Meters,
     timeout: Duration,
@@ -73,8 +75,10 @@ impl<U: Upstream> LeaseAuthority<U> {
     #[must_use]
     pub fn start(upstream: Arc<U>, clock: Arc<dyn Clock>, settings: AuthoritySettings) -> Self {
         let AuthoritySettings { patience, wallet } = settings;
+        let (holder, driver) = Holder::start(upstream, clock, wallet);
         Self {
-            holder: Holder::start(upstream, clock, wallet),
+            holder,
+            _driver: driver,
             hot_keys: HotKeyDetector::default(),
             meters: Meters::default(),
             timeout: patience.min(TIMEOUT_MAX),
@@ -125,11 +129,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) -> Option<Result<LeaseReply, LeaseError>> {
         let UpstreamRequest { id, spec, terms, ask } = ask;
         let is_replaced = self.is_of_replaced_rules(&spec);
-        match self.holder.sub_lease(id, &ask, &LeasePolicy { spec, terms }, is_replaced, deadline) {
-            SubLeaseState::Answered(leased) => Some(Ok(leased)),
-            SubLeaseState::Waiting(answer) => Some(answer.await.unwrap_or(Err(LeaseError::Unreachable))),
-            SubLeaseState::NoRoom => None,
-        }
+        self.holder.sub_lease(id, &ask, &LeasePolicy { spec, terms }, is_replaced, deadline).await
     }
 
     /// Drops cached responses to requests that a child will not retry.
@@ -145,7 +145,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// Counts shards on which this holder requested a fallback slot and has none: all of a rule's `edges` slots are
     /// taken, or it has used no such rule for most of an hour.
     pub fn shards_without_share(&self) -> u64 {
-        u64::try_from(self.holder.shards_without_share()).unwrap_or(u64::MAX)
+        u64::try_from(self.holder.shards_without_slot()).unwrap_or(u64::MAX)
     }
 
     /// Statistics since startup.

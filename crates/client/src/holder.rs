@@ -24,7 +24,7 @@ use leasehold_lease::{
 };
 use leasehold_limit::Decision;
 use leasehold_model::{BootTime, Key, Nanos};
-use leasehold_shard::{LimitSpec, Refusal};
+use leasehold_shard::LimitSpec;
 use parking_lot::MutexGuard;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
@@ -32,7 +32,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::reserves::Reserves;
 use crate::{AnswerSender, Clock, Grant, LeaseError, Upstream};
-pub(crate) use children::SubLeaseState;
 use fallback_slots::SlotRequests;
 use stripe::{Stripe, StripeState};
 pub(crate) use wait::Wait;
@@ -49,14 +48,7 @@ pub(crate) struct LeasePolicy {
 }
 
 /// The result delivered to a queued request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WaitResult {
-    Answer(Answer),
-    /// The owner rejected the lease request.
-    Refused(Refusal),
-    /// The upstream was overloaded and did nothing.
-    Overloaded,
-}
+pub(crate) type WaitResult = Result<Answer, LeaseError>;
 
 #[derive(Debug)]
 pub(crate) enum CheckState<'a, U: Upstream> {
@@ -66,23 +58,8 @@ pub(crate) enum CheckState<'a, U: Upstream> {
     NoRoom,
 }
 
-/// How long a request may wait for tokens.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WaitLimit {
-    Until(Instant),
-    /// Use only tokens that are already leased.
-    None,
-}
-
-/// The wallets and their driver task, which is aborted on drop.
-#[derive(Debug)]
-pub(crate) struct Holder<U: Upstream> {
-    shared: Arc<Shared<U>>,
-    _driver: AbortOnDropHandle<()>,
-}
-
-/// State shared by callers and the driver task.
-struct Shared<U> {
+/// The wallets, which callers share with the driver task.
+pub(crate) struct Holder<U> {
     upstream: Arc<U>,
     clock: Arc<dyn Clock>,
     stripes: Box<[Stripe]>,
@@ -100,18 +77,22 @@ struct Shared<U> {
     drained_stripes: watch::Sender<usize>,
 }
 
-impl<U: Upstream> fmt::Debug for Shared<U> {
+impl<U: Upstream> fmt::Debug for Holder<U> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared").finish_non_exhaustive()
+        f.debug_struct("Holder").finish_non_exhaustive()
     }
 }
 
 impl<U: Upstream> Holder<U> {
-    /// Starts an empty holder. The bounds in `settings` apply to all stripes together.
+    /// Starts an empty holder and its driver task. The bounds in `settings` apply to all stripes together.
     ///
     /// # Panics
     /// Outside a tokio runtime.
-    pub(crate) fn start(upstream: Arc<U>, clock: Arc<dyn Clock>, settings: Settings) -> Self {
+    pub(crate) fn start(
+        upstream: Arc<U>,
+        clock: Arc<dyn Clock>,
+        settings: Settings,
+    ) -> (Arc<Self>, AbortOnDropHandle<()>) {
         let (answers, answered) = mpsc::unbounded_channel();
         let session = rand::random::<u128>() & !STRIPES_MASK;
         let stripe_settings = Settings {
@@ -129,7 +110,7 @@ impl<U: Upstream> Holder<U> {
                 .without_partial_charges()
         };
         let wallets: Vec<_> = (0..=STRIPES_MASK).map(wallet).collect();
-        let shared = Arc::new(Shared {
+        let holder = Arc::new(Self {
             upstream,
             clock,
             cells: wallets.iter().map(|wallet| Arc::clone(wallet.cells())).collect(),
@@ -142,68 +123,65 @@ impl<U: Upstream> Holder<U> {
             wake_driver: Notify::new(),
             drained_stripes: watch::Sender::new(0),
         });
-        let driver = AbortOnDropHandle::new(tokio::spawn(driver::run(Arc::clone(&shared), answered)));
-        Self { shared, _driver: driver }
+        let driver = AbortOnDropHandle::new(tokio::spawn(driver::run(Arc::clone(&holder), answered)));
+        (holder, driver)
     }
 
     pub(crate) fn upstream(&self) -> &U {
-        &self.shared.upstream
+        &self.upstream
     }
 
     pub(crate) fn reserves(&self) -> &Reserves {
-        &self.shared.reserves
+        &self.reserves
     }
 
     #[inline]
     pub(crate) fn now(&self) -> BootTime {
-        self.shared.clock.boot()
+        self.clock.boot()
     }
 
     /// Spends from the key's cell, if it has one. Call [`Holder::report_low_water`] if the result `is_running_low`.
     #[inline]
     pub(crate) fn spend(&self, key: Key, cost: u64, now: BootTime) -> Option<Spent> {
-        Some(Spent::from(self.shared.cells(key).find(key)?, cost, now))
+        Some(Spent::from(self.cells(key).find(key)?, cost, now))
     }
 
     /// The key's cell. It stops spending once the key leaves the wallet, and must then be looked up again.
     pub(crate) fn cell(&self, key: Key) -> Option<CellHandle> {
-        self.shared.cells(key).hold(key)
+        self.cells(key).hold(key)
     }
 
     pub(crate) fn has_cell(&self, key: Key) -> bool {
-        self.shared.cells(key).find(key).is_some()
+        self.cells(key).find(key).is_some()
     }
 
     /// The counter's state as its owner last reported it.
     pub(crate) fn estimate(&self, key: Key, now: BootTime) -> CounterEstimate {
-        self.shared.cells(key).find(key).map(|cell| cell.estimate(now)).unwrap_or_default()
+        self.cells(key).find(key).map(|cell| cell.estimate(now)).unwrap_or_default()
     }
 
     /// Reports that a cell is running low. Skipped if the stripe is locked, because the lock's holder will notice too.
     pub(crate) fn report_low_water(&self, key: Key, now: BootTime) {
-        let stripe = Shared::<U>::stripe_of(key);
-        let Some(mut state) = self.shared.stripes[stripe].try_lock() else { return };
+        let stripe = Self::stripe_of(key);
+        let Some(mut state) = self.stripes[stripe].try_lock() else { return };
         state.wallet.handle_low_water(key, now);
-        self.shared.unlock_and_run_effects(stripe, state, now, None);
+        self.unlock_and_run_effects(stripe, state, now, None);
     }
 
-    /// The slow path for a check that the cell could not serve.
+    /// The slow path for a check that the cell could not serve. Without a `deadline`, it uses only tokens that are already leased.
     pub(crate) fn check(
         &self,
         key: Key,
         policy: &LeasePolicy,
         cost: u64,
-        wait_limit: WaitLimit,
+        deadline: Option<Instant>,
     ) -> CheckState<'_, U> {
         let now = self.now();
-        let deadline = match wait_limit {
-            WaitLimit::Until(deadline) => self.boot_time(deadline, now),
-            WaitLimit::None => now,
-        };
-        self.shared.with_stripe_of(key, now, |state| {
-            let checked = state.wallet.handle_check(key, policy, cost, deadline, now);
+        let until = deadline.map_or(now, |deadline| self.boot_time(deadline, now));
+        self.with_stripe_of(key, now, |state| {
+            let checked = state.wallet.handle_check(key, policy, cost, until, now);
             if let CheckOutcome::Waiting(ticket) = checked
-                && wait_limit == WaitLimit::None
+                && deadline.is_none()
             {
                 state.wallet.give_up(key, ticket, now);
                 return CheckState::Answered(Answer::Undecided);
@@ -216,7 +194,7 @@ impl<U: Upstream> Holder<U> {
     pub(crate) fn recheck_after_denial(&self, key: Key, deadline: Instant) -> CheckState<'_, U> {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
-        self.shared.with_stripe_of(key, now, |state| {
+        self.with_stripe_of(key, now, |state| {
             let checked = state.wallet.handle_refused_elsewhere(key, deadline, now);
             self.check_state(key, state, checked)
         })
@@ -227,7 +205,7 @@ impl<U: Upstream> Holder<U> {
             CheckOutcome::Answered(answer) => CheckState::Answered(answer),
             CheckOutcome::NoRoom => CheckState::NoRoom,
             CheckOutcome::Waiting(ticket) => {
-                CheckState::Waiting(Wait::new(&self.shared, key, ticket, state.wait_for(ticket)))
+                CheckState::Waiting(Wait::new(self, key, ticket, state.wait_for(ticket)))
             }
         }
     }
@@ -241,26 +219,21 @@ impl<U: Upstream> Holder<U> {
         decision: &Decision,
     ) {
         let now = self.now();
-        self.shared.with_stripe_of(key, now, |state| {
+        self.with_stripe_of(key, now, |state| {
             state.wallet.handle_decided_elsewhere(key, policy, cost, decision, now);
         });
     }
 
     pub(crate) fn pause_leasing(&self, key: Key) {
         let now = self.now();
-        self.shared.with_stripe_of(key, now, |state| state.wallet.pause_leasing(key, now));
-    }
-
-    /// Requests a fallback slot on the key's shard, unless this holder has one.
-    pub(crate) fn ensure_fallback_slot(&self, key: Key, policy: &LeasePolicy) {
-        self.shared.ensure_fallback_slot(key, policy);
+        self.with_stripe_of(key, now, |state| state.wallet.pause_leasing(key, now));
     }
 
     /// Puts back units that were taken from a cell and not used.
     pub(crate) fn put_back(&self, key: Key, units: u64, cell_filling: Generation) {
-        if !self.shared.cells(key).find(key).is_some_and(|cell| cell.put_back(units, cell_filling)) {
+        if !self.cells(key).find(key).is_some_and(|cell| cell.put_back(units, cell_filling)) {
             let now = self.now();
-            self.shared.with_stripe_of(key, now, |state| {
+            self.with_stripe_of(key, now, |state| {
                 state.wallet.handle_put_back(key, units, cell_filling, now)
             });
         }
@@ -274,7 +247,7 @@ impl<U: Upstream> Holder<U> {
         now: BootTime,
     ) -> Option<(Spent, Option<LeaseId>)> {
         // Under the lock, no report can come between the two steps.
-        self.shared.with_stripe_of(key, now, |state| {
+        self.with_stripe_of(key, now, |state| {
             let spent = self.spend(key, cost, now)?;
             let Spent::Taken { generation, .. } = spent else { return Some((spent, None)) };
             Some((spent, state.wallet.pin(key, cost, generation, now)))
@@ -284,12 +257,18 @@ impl<U: Upstream> Holder<U> {
     /// Spends pinned tokens, or puts them back.
     pub(crate) fn unpin(&self, key: Key, units: u64, lease: LeaseId, is_spent: bool) {
         let now = self.now();
-        self.shared.with_stripe_of(key, now, |state| state.wallet.unpin(key, units, lease, is_spent, now));
+        self.with_stripe_of(key, now, |state| state.wallet.unpin(key, units, lease, is_spent, now));
     }
 
     /// Acts on an owner's notice, and returns the recalls to pass on to children.
     pub(crate) fn notify(&self, notice: Notice) -> Vec<Notice> {
-        self.shared.notify(notice)
+        let key = match notice {
+            Notice::Recall { key, .. } => key,
+            // A reset or refund names only the high half of its key, which selects the stripe.
+            Notice::Credit { key_high } => Key { high: key_high, low: 0 },
+        };
+        let now = self.clock.boot();
+        self.with_stripe_of(key, now, |state| state.wallet.handle_notice(notice, now))
     }
 
     /// Clears all cached denials, and returns the leases of the keys that `keep` rejects. A key does not identify its rule, so
@@ -297,61 +276,99 @@ impl<U: Upstream> Holder<U> {
     pub(crate) fn review_limits(&self, keep: impl Fn(Key, &mut LeasePolicy) -> bool) {
         let now = self.now();
         for stripe in 0..STRIPES {
-            self.shared.with_stripe(stripe, now, |state| state.wallet.review_limits(&keep, now));
+            self.with_stripe(stripe, now, |state| state.wallet.review_limits(&keep, now));
         }
     }
 
     /// As [`Self::review_limits`], for one key.
     pub(crate) fn review_limit(&self, key: Key, keep: impl FnOnce(&mut LeasePolicy) -> bool) {
         let now = self.now();
-        self.shared.with_stripe_of(key, now, |state| state.wallet.review_limit(key, keep, now));
+        self.with_stripe_of(key, now, |state| state.wallet.review_limit(key, keep, now));
     }
 
     /// Returns all leases and takes no new ones. The result says whether that finished by `deadline`.
     pub(crate) async fn return_leases(&self, deadline: Instant) -> bool {
         let now = self.now();
         for stripe in 0..STRIPES {
-            self.shared.with_stripe(stripe, now, |state| state.drain(now));
+            self.with_stripe(stripe, now, |state| state.drain(now));
         }
         self.is_drained_by(deadline).await
     }
 
     /// Releases the fallback slots. It follows [`Self::return_leases`], because a lease request in flight would take one again.
     pub(crate) async fn release_slots(&self, deadline: Instant) {
-        self.shared.release_slots(halfway_to(deadline), deadline).await;
+        self.release_slots_after(halfway_to(deadline), deadline).await;
     }
 
     pub(crate) async fn return_all(&self, deadline: Instant) -> bool {
         let halfway = halfway_to(deadline);
         self.return_leases(halfway).await;
-        self.shared.release_slots(halfway, deadline).await;
+        self.release_slots_after(halfway, deadline).await;
         self.is_drained_by(deadline).await
     }
 
     async fn is_drained_by(&self, deadline: Instant) -> bool {
-        let mut drained = self.shared.drained_stripes.subscribe();
+        let mut drained = self.drained_stripes.subscribe();
         let all = drained.wait_for(|&stripes| stripes == STRIPES);
         tokio::time::timeout_at(deadline, all).await.is_ok_and(|all| all.is_ok())
     }
 
-    /// Counts shards on which this holder needs a fallback slot and has no usable one.
-    pub(crate) fn shards_without_share(&self) -> usize {
-        self.shared.shards_without_slot()
-    }
-
     /// Sums over all wallets, and how many keys they hold.
     pub(crate) fn totals(&self) -> (Totals, usize) {
-        let mut sum = (Totals::default(), 0);
-        for stripe in &self.shared.stripes {
-            let (totals, keys) = stripe.totals();
-            add_totals(&mut sum.0, totals);
-            sum.1 += keys;
-        }
-        sum
+        let (totals, keys): (Vec<_>, Vec<_>) = self.stripes.iter().map(Stripe::totals).unzip();
+        let sum = |field: fn(&Totals) -> u64| totals.iter().map(field).sum();
+        let totals = Totals {
+            asks: sum(|one| one.asks),
+            resends: sum(|one| one.resends),
+            leases: sum(|one| one.leases),
+            granted: sum(|one| one.granted),
+            returned: sum(|one| one.returned),
+            sync_lost: sum(|one| one.sync_lost),
+            put_back_lost: sum(|one| one.put_back_lost),
+            waited: sum(|one| one.waited),
+            sub_leases: sum(|one| one.sub_leases),
+            lent: sum(|one| one.lent),
+            stranded: sum(|one| one.stranded),
+        };
+        (totals, keys.into_iter().sum())
     }
 
     fn boot_time(&self, deadline: Instant, now: BootTime) -> BootTime {
         BootTime(now.0.saturating_add(Nanos::from(deadline.saturating_duration_since(Instant::now())).0))
+    }
+
+    fn stripe_of(key: Key) -> usize {
+        usize::try_from(u128::from(key.high) & STRIPES_MASK).expect("a stripe's number is small")
+    }
+
+    #[inline]
+    fn cells(&self, key: Key) -> &Cells {
+        &self.cells[Self::stripe_of(key)]
+    }
+
+    /// Runs `with` under the lock of the key's stripe, then runs the resulting effects.
+    fn with_stripe_of<R>(&self, key: Key, now: BootTime, with: impl FnOnce(&mut StripeState) -> R) -> R {
+        self.with_stripe(Self::stripe_of(key), now, with)
+    }
+
+    fn with_stripe<R>(&self, stripe: usize, now: BootTime, with: impl FnOnce(&mut StripeState) -> R) -> R {
+        let mut state = self.stripes[stripe].lock();
+        let result = with(&mut state);
+        self.unlock_and_run_effects(stripe, state, now, None);
+        result
+    }
+
+    /// Ends a change of a wallet. `outcome` is the upstream response that caused it, if any.
+    fn unlock_and_run_effects(
+        &self,
+        stripe: usize,
+        mut state: MutexGuard<'_, StripeState>,
+        now: BootTime,
+        outcome: Option<&Result<Grant, LeaseError>>,
+    ) {
+        let effects = state.collect_effects(now, outcome);
+        self.stripes[stripe].unlock(state);
+        self.run_effects(effects);
     }
 }
 
@@ -383,82 +400,7 @@ impl Spent {
     }
 }
 
-impl<U: Upstream> Shared<U> {
-    fn stripe_of(key: Key) -> usize {
-        usize::try_from(u128::from(key.high) & STRIPES_MASK).expect("a stripe's number is small")
-    }
-
-    #[inline]
-    fn cells(&self, key: Key) -> &Cells {
-        &self.cells[Self::stripe_of(key)]
-    }
-
-    fn notify(&self, notice: Notice) -> Vec<Notice> {
-        let key = match notice {
-            Notice::Recall { key, .. } => key,
-            // A reset or refund names only the high half of its key, which selects the stripe.
-            Notice::Credit { key_high } => Key { high: key_high, low: 0 },
-        };
-        let now = self.clock.boot();
-        self.with_stripe_of(key, now, |state| state.wallet.handle_notice(notice, now))
-    }
-
-    /// Runs `with` under the lock of the key's stripe, then runs the resulting effects.
-    fn with_stripe_of<R>(&self, key: Key, now: BootTime, with: impl FnOnce(&mut StripeState) -> R) -> R {
-        self.with_stripe(Self::stripe_of(key), now, with)
-    }
-
-    fn with_stripe<R>(&self, stripe: usize, now: BootTime, with: impl FnOnce(&mut StripeState) -> R) -> R {
-        let mut state = self.stripes[stripe].lock();
-        let result = with(&mut state);
-        self.unlock_and_run_effects(stripe, state, now, None);
-        result
-    }
-
-    /// Ends a change of a wallet. `outcome` is the upstream response that caused it, if any.
-    fn unlock_and_run_effects(
-        &self,
-        stripe: usize,
-        mut state: MutexGuard<'_, StripeState>,
-        now: BootTime,
-        outcome: Option<&Result<Grant, LeaseError>>,
-    ) {
-        let effects = state.collect_effects(now, outcome);
-        self.stripes[stripe].unlock(state);
-        self.run_effects(effects);
-    }
-}
-
 /// How long to wait before slots are released, so that an unresponsive shard does not prevent the release on the others.
 fn halfway_to(deadline: Instant) -> Instant {
     deadline - deadline.saturating_duration_since(Instant::now()) / 2
-}
-
-fn add_totals(sum: &mut Totals, one: Totals) {
-    let Totals {
-        asks,
-        resends,
-        leases,
-        granted,
-        returned,
-        sync_lost,
-        put_back_lost,
-        waited,
-        sub_leases,
-        lent,
-        stranded,
-    } = one;
-    sum.asks += asks;
-    sum.resends += resends;
-    sum.leases += leases;
-    sum.granted += granted;
-    sum.returned += returned;
-    // Tokens that could not be put back, because they were already reported as spent.
-    sum.put_back_lost += put_back_lost;
-    // Tokens that an owner charged for requests that no longer waited.
-    sum.sync_lost += sync_lost;
-    sum.waited += waited;
-    sum.sub_leases += sub_leases;
-    sum.lent += lent;
-    sum.stranded += stranded;
 }

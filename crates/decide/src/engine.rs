@@ -181,8 +181,8 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
         let mut had_usage = 0_u32;
         // With their shares, the counters can be more than one command may name.
         for keys in keys.chunks(self.demands_max.max(1)) {
-            let commands = vec![Command::Reset(Reset { keys: keys.to_vec() })];
-            let proposal = Proposal { batch: Batch { commands, ..Batch::default() }, terms: Vec::new() };
+            let batch = Batch::of(Vec::new(), Command::Reset(Reset { keys: keys.to_vec() }));
+            let proposal = Proposal { batch, terms: Vec::new() };
             match self.authority.propose(proposal, deadline.0).await.map_err(overloaded)?.reply {
                 Reply::Reset(part) => had_usage = had_usage.saturating_add(part),
                 Reply::Acquired(_) | Reply::Refunded(_) | Reply::Refused(_) | Reply::Leased(_) => {
@@ -288,7 +288,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 return Err(overloaded("the domain holds as many counters as it may"));
             }
             *plan = rebuilt()?;
-            box_in_place(|| self.omit_new_counters(plan, deadline)).await?;
+            Box::pin(self.omit_new_counters(plan, deadline)).await?;
         }
     }
 
@@ -367,22 +367,18 @@ impl<A: Authority, H: Host> Engine<A, H> {
     ) -> Result<PlanStatus, CheckError> {
         let records_usage = plan.records_usage();
         let proposal = plan.take_proposal(id);
-        match deadline.call(|| self.authority.propose(proposal, deadline.0)).await? {
-            CallResult::Answered(ProposalReply { reply: Reply::Refused(Refusal::Malformed), .. })
-                if plan.has_holds() =>
-            {
-                Err(quotas::needs_upgrade())
+        let result = deadline.call(|| self.authority.propose(proposal, deadline.0)).await?;
+        // An older node cannot say more than that it does not understand the command. No retry changes that.
+        if let CallResult::Answered(ProposalReply { reply: Reply::Refused(Refusal::Malformed), .. }) = result
+        {
+            if plan.has_holds() {
+                return Err(quotas::needs_upgrade());
             }
-            // An older node cannot say more than that it does not understand the command. No retry changes that.
-            CallResult::Answered(ProposalReply { reply: Reply::Refused(Refusal::Malformed), .. })
-                if records_usage =>
-            {
-                Err(bounds::invalid("cost", REPORTS_UNSUPPORTED_MESSAGE))
+            if records_usage {
+                return Err(bounds::invalid("cost", REPORTS_UNSUPPORTED_MESSAGE));
             }
-            CallResult::Answered(proposed) => record_reply(plan, proposed),
-            CallResult::Unreachable => Ok(PlanStatus::Unreachable),
-            CallResult::DeadlinePassed => Ok(PlanStatus::Done),
         }
+        record_reply(plan, result)
     }
 
     async fn preview(
@@ -421,10 +417,12 @@ const fn is_at_key_limit(result: &CallResult<ProposalReply>) -> bool {
     matches!(result, CallResult::Answered(ProposalReply { reply: Reply::Refused(Refusal::KeysFull(_)), .. }))
 }
 
-fn record_reply(
-    plan: &mut Plan,
-    ProposalReply { reply, sources }: ProposalReply,
-) -> Result<PlanStatus, CheckError> {
+fn record_reply(plan: &mut Plan, result: CallResult<ProposalReply>) -> Result<PlanStatus, CheckError> {
+    let ProposalReply { reply, sources } = match result {
+        CallResult::Answered(answered) => answered,
+        CallResult::Unreachable => return Ok(PlanStatus::Unreachable),
+        CallResult::DeadlinePassed => return Ok(PlanStatus::Done),
+    };
     match reply {
         Reply::Acquired(mut acquired) => {
             // A hold refuses only if an earlier reservation under the same request id is open, or this one is closed.

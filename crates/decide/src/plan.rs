@@ -214,7 +214,7 @@ impl Plan {
             // A node would redirect a global key.
             self.terms.push(LeaseSettings::owner_only(Scope::Region));
         }
-        let batch = Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() };
+        let batch = Batch::of(limits, Command::Acquire(acquire));
         Proposal { batch, terms: take_all(&mut self.terms) }
     }
 
@@ -231,10 +231,9 @@ impl Plan {
             demands: self.demands.iter().map(enforced).collect(),
             remember_denial: true,
         };
-        let (limits, commands) =
-            (self.limits.iter().map(refusing).collect(), vec![Command::Acquire(acquire)]);
+        let limits = self.limits.iter().map(refusing).collect();
         let terms = self.terms.iter().map(|terms| LeaseSettings::owner_only(terms.scope)).collect();
-        Proposal { batch: Batch { limits, commands, ..Batch::default() }, terms }
+        Proposal { batch: Batch::of(limits, Command::Acquire(acquire)), terms }
     }
 
     /// The demands as an acquire that is only previewed.

@@ -26,7 +26,7 @@ use tokio::sync::broadcast;
 use tokio::time::Instant;
 
 use crate::clock;
-pub(crate) use cluster::{ClusterAuthority, NodeLeases};
+pub(crate) use cluster::{ClusterAuthority, NodeLeases, preview_at_leaders, propose_to_leaders};
 
 /// An [`Authority`] that stores counters, and reports on them for the admin API and metrics.
 pub(crate) trait NodeAuthority: Authority {
@@ -113,27 +113,6 @@ impl LocalAuthority {
         self.notices.subscribe()
     }
 
-    /// Applies a batch, after a recall if it needs one; returns one reply per command.
-    pub(crate) async fn submit(
-        &self,
-        batch: &Batch,
-        deadline: Option<Instant>,
-    ) -> Result<Vec<Reply>, ProposeError> {
-        let preview = |acquire| ready(Ok(self.preview_now(&batch.limits, acquire)));
-        await_recall::submit(batch, deadline, || ready(Ok(self.apply(batch))), preview).await
-    }
-
-    /// Previews an acquire without charging it, after a recall if it needs one.
-    pub(crate) async fn peek(
-        &self,
-        limits: &[LimitSpec],
-        acquire: &Acquire,
-        deadline: Option<Instant>,
-    ) -> Result<Reply, ProposeError> {
-        let preview = || ready(Ok(self.preview_now(limits, acquire)));
-        await_recall::preview(deadline, preview, |reply| !reply.is_provisional(limits, acquire)).await
-    }
-
     fn apply(&self, batch: &Batch) -> Vec<Reply> {
         self.with_shard(|shard, recalls, at| shard.apply_reviewed(recalls, batch, at))
     }
@@ -181,8 +160,7 @@ impl Authority for LocalAuthority {
 
     fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], _: &[LeaseSettings]) -> Option<LocalReply> {
         let acquire = Acquire { id: None, demands: demands.to_vec(), remember_denial: true };
-        let batch =
-            Batch { limits: limits.to_vec(), commands: vec![Command::Acquire(acquire)], ..Batch::default() };
+        let batch = Batch::of(limits.to_vec(), Command::Acquire(acquire));
         let reply = self.apply(&batch).pop()?;
         // Neither a denial that waits for a recall nor a rejected command has charged anything.
         match (&batch.commands[..], &reply) {
@@ -201,12 +179,10 @@ impl Authority for LocalAuthority {
         proposal: Proposal,
         deadline: Option<Instant>,
     ) -> Result<ProposalReply, ProposeError> {
-        // A proposal has one command, and so one reply.
-        self.submit(&proposal.batch, deadline)
-            .await?
-            .pop()
-            .map(ProposalReply::by_owner)
-            .ok_or(ProposeError::Unreachable)
+        let batch = &proposal.batch;
+        let preview = |acquire| ready(Ok(self.preview_now(&batch.limits, acquire)));
+        let replies = await_recall::submit(batch, deadline, || ready(Ok(self.apply(batch))), preview).await;
+        only_reply(replies?).map(ProposalReply::by_owner)
     }
 
     async fn preview(
@@ -216,12 +192,19 @@ impl Authority for LocalAuthority {
         acquire: &Acquire,
         deadline: Option<Instant>,
     ) -> Result<ProposalReply, ProposeError> {
-        self.peek(limits, acquire, deadline).await.map(ProposalReply::by_owner)
+        let preview = || ready(Ok(self.preview_now(limits, acquire)));
+        let is_final = |reply: &Reply| !reply.is_provisional(limits, acquire);
+        await_recall::preview(deadline, preview, is_final).await.map(ProposalReply::by_owner)
     }
 
     fn health(&self) -> Result<(), String> {
         Ok(())
     }
+}
+
+/// The reply to a batch of one command.
+fn only_reply(mut replies: Vec<Reply>) -> Result<Reply, ProposeError> {
+    replies.pop().ok_or(ProposeError::Unreachable)
 }
 
 impl NodeAuthority for LocalAuthority {

@@ -43,7 +43,8 @@ pub(crate) fn classify(batch: &mut Batch, timeout: Duration, level: u32) -> When
     when_late
 }
 
-pub(crate) fn mark(limits: &mut [LimitSpec], when_late: WhenLate) {
+/// Sets what happens to these limits if their owners are late.
+pub fn mark(limits: &mut [LimitSpec], when_late: WhenLate) {
     for LimitSpec { limit, .. } in limits.iter_mut().filter(|spec| spec.limit.when_late() != when_late) {
         *limit = limit.clone().with_when_late(when_late);
     }
@@ -130,5 +131,5 @@ pub(crate) fn refusal_to_store(batch: &Batch, reply: &Reply) -> Option<Batch> {
         demand.limit = limit_index(&mut limits, &LimitSpec { limit, ..*spec });
     }
     let acquire = Acquire { id: acquire.id.filter(|_| acquire.remember_denial), demands, ..*acquire };
-    Some(crate::spread::single_command_batch(limits, Command::Acquire(acquire)))
+    Some(Batch::of(limits, Command::Acquire(acquire)))
 }

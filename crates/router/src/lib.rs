@@ -32,6 +32,7 @@ mod uncancellable;
 pub use counts::{Count, Counts, Meters, ReplicationCounts};
 pub use error::{AttemptError, RequestError};
 pub use host::{Host, Leaders, Span, Task};
+pub use late::mark as mark_when_late;
 // A leader says whether a `Submitted` batch is answered or queued, and what its host does `Next`.
 pub use leader::{Leader, Next, Replica, Submitted};
 // Whether a batch fits into one message.

@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use leasehold_control::FeatureLevels;
 use leasehold_model::{RequestId, ShardId};
-use leasehold_shard::{Acquire, Command, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Reply};
 
 use crate::calls::Kind;
-use crate::spread::single_command_batch;
 use crate::{Group, Host, Request, RequestError, Router, Time, await_recall};
 
 /// No other request has one of these sessions, which are otherwise random numbers or keyed hashes.
@@ -73,7 +72,7 @@ impl<H: Host> Router<H> {
             if let Some(reply) = self.host().answer_locally(shard, limits, &query) {
                 return Ok(reply);
             }
-            Request::Commands(Arc::new(single_command_batch(limits.to_vec(), query)))
+            Request::Commands(Arc::new(Batch::of(limits.to_vec(), query)))
         } else {
             Request::Preview(Arc::new((limits.to_vec(), acquire.clone())))
         };

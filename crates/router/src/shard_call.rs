@@ -16,7 +16,6 @@ use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply};
 use crate::calls::Kind;
 use crate::preview::{Query, fingerprint};
 use crate::sessions::OpenIds;
-use crate::spread::single_command_batch;
 use crate::uncancellable::Uncancellable;
 use crate::{Group, Host, Request, RequestError, Router, Span as _, Time, await_recall, fits, late};
 
@@ -130,7 +129,7 @@ impl<H: Host> ShardCall<H> {
     pub(crate) async fn will_pass(&self, part: &Acquire, deadline: Time) -> bool {
         let [Command::Acquire(sent)] = &self.batch.commands[..] else { return false };
         let query = Query::Prediction(fingerprint(sent)).to_command(part);
-        let request = Request::Commands(Arc::new(single_command_batch(self.batch.limits.clone(), query)));
+        let request = Request::Commands(Arc::new(Batch::of(self.batch.limits.clone(), query)));
         let reply = self.router.query(self.shard, request, deadline).await;
         matches!(reply, Ok(Reply::Acquired(acquired)) if acquired.admitted)
     }
@@ -178,7 +177,7 @@ mod tests {
         let (edge, rate, lifetime) = (EdgeId(1), MilliRate(0), LIFETIME_DEFAULT);
         let ask =
             LeaseRequest { edge, key: Key::MIN, need: 0, want: 0, rate, lifetime, usage: Vec::new(), slot };
-        Batch { commands: vec![Command::Lease(LeaseCommand { id: None, limit: 0, ask })], ..Batch::default() }
+        Batch::of(Vec::new(), Command::Lease(LeaseCommand { id: None, limit: 0, ask }))
     }
 
     #[test]

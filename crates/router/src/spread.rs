@@ -232,12 +232,11 @@ impl<H: Host> Router<H> {
                 Command::Acquire(acquire) => {
                     MultiShardAcquire::new(self, batch, acquire, shards, deadline, None).run().await
                 }
-                Command::Refund(refund) => box_in_place(|| self.refund(refund, shards, deadline)).await,
-                Command::Reset(reset) => box_in_place(|| self.reset(reset, shards, deadline)).await,
+                Command::Refund(refund) => Box::pin(self.refund(refund, shards, deadline)).await,
+                Command::Reset(reset) => Box::pin(self.reset(reset, shards, deadline)).await,
                 Command::Lease(lease) => {
                     let shard = shards.of(lease.ask.key);
-                    box_in_place(|| self.call_one(shard, batch.limits.clone(), command.clone(), deadline))
-                        .await
+                    Box::pin(self.call_one(shard, batch.limits.clone(), command.clone(), deadline)).await
                 }
             };
             replies.push(answered.map_err(|error| error.outcome_unknown_if(!replies.is_empty()))?);
@@ -279,7 +278,7 @@ impl<H: Host> Router<H> {
         command: Command,
         deadline: Time,
     ) -> Result<Reply, RequestError> {
-        self.shard_call(shard, single_command_batch(limits, command)).reply(deadline).await
+        self.shard_call(shard, Batch::of(limits, command)).reply(deadline).await
     }
 }
 
@@ -315,8 +314,4 @@ fn fit_to_level(limits: &mut [LimitSpec], level: u32) -> bool {
             .with_commit_mode(CommitMode::Unspecified);
     }
     fits
-}
-
-pub(crate) fn single_command_batch(limits: Vec<LimitSpec>, command: Command) -> Batch {
-    Batch { limits, commands: vec![command], ..Batch::default() }
 }

@@ -20,6 +20,12 @@ pub struct Batch {
 }
 
 impl Batch {
+    /// The batch of one command.
+    #[must_use]
+    pub fn of(limits: Vec<LimitSpec>, command: Command) -> Self {
+        Self { limits, commands: vec![command], ..Self::default() }
+    }
+
     /// The batch of one lease request. A request that only reports usage drops its id: reports are cumulative, and so
     /// idempotent without a cached reply.
     #[must_use]

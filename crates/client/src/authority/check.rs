@@ -13,6 +13,7 @@ use leasehold_limit::late::{self, WhenLate};
 use leasehold_limit::{Decision, Operation, RetryAfter};
 use leasehold_model::Key;
 use leasehold_model::future::box_in_place;
+use leasehold_router::mark_when_late;
 use leasehold_router::{Time, await_recall};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
 use smallvec::{SmallVec, smallvec};
@@ -22,7 +23,7 @@ use super::decision::{cell_decision, is_retry_time_known, with_grant_undone};
 use super::{LeaseAuthority, NO_TIMESTAMP, acquire_of};
 use crate::Upstream;
 use crate::clock::TimeSince;
-use crate::holder::{CheckState, Spent, WaitResult};
+use crate::holder::{CheckState, Spent};
 
 /// One request's decisions so far, indexed like its demands. Dropping it rolls back a request that was not admitted.
 #[derive(Debug)]
@@ -178,7 +179,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             CheckState::Answered(_) => true,
             CheckState::NoRoom => false,
             CheckState::Waiting(wait) => {
-                matches!(wait.until(deadline).await, Some(WaitResult::Answer(Answer::Taken { .. })))
+                matches!(wait.until(deadline).await, Ok(Answer::Taken { .. }))
             }
         }
     }
@@ -216,9 +217,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         };
         let is_covered = partial.is_covered_by_leases(demands, &batch.limits);
         if partial.has_lasting_denial(demands) {
-            set_when_late(&mut rest, WhenLate::RollBack);
+            mark_when_late(&mut rest.limits, WhenLate::RollBack);
         } else if is_covered {
-            set_when_late(&mut rest, WhenLate::Charge);
+            mark_when_late(&mut rest.limits, WhenLate::Charge);
         }
         let when_late = WhenLate::of(
             rest.limits.iter().map(|spec| &spec.limit),
@@ -355,7 +356,7 @@ impl<U: Upstream> LeaseAuthority<U> {
 
 /// A further attempt at a denied request. The denial stands if it is late, so it must not be charged then.
 pub(super) fn after_denial(mut proposal: Proposal) -> Proposal {
-    set_when_late(&mut proposal.batch, WhenLate::RollBack);
+    mark_when_late(&mut proposal.batch.limits, WhenLate::RollBack);
     proposal
 }
 
@@ -366,13 +367,6 @@ fn forget_passing_decisions(ProposalReply { reply, sources }: &mut ProposalReply
         denied.decisions.iter_mut().zip(sources).filter(|(decision, _)| decision.allowed)
     {
         (*decision, *source) = (Decision::NOT_EVALUATED, Source::DenyCache);
-    }
-}
-
-/// For a request whose verdict, should its owners be late, does not follow from its failure modes.
-fn set_when_late(batch: &mut Batch, when_late: WhenLate) {
-    for LimitSpec { limit, .. } in &mut batch.limits {
-        *limit = limit.clone().with_when_late(when_late);
     }
 }
 

@@ -201,7 +201,7 @@ fn fitting_before_refusal(checked: &ProposalReply) -> Option<usize> {
 /// `limits` has one limit for each count.
 fn proposal_of(counts: &[Count<'_>], limits: Vec<LimitSpec>) -> Proposal {
     let demands = (0..).zip(counts).map(|(limit, count)| Demand { limit, ..count.demand }).collect();
-    let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
+    let command = Command::Acquire(Acquire { demands, ..Acquire::default() });
     let terms = counts.iter().map(|count| *count.terms).collect();
-    Proposal { batch: Batch { limits, commands, ..Batch::default() }, terms }
+    Proposal { batch: Batch::of(limits, command), terms }
 }

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::check::after_denial;
 use super::decision::{admission, wallet_denial};
 use super::{LeaseAuthority, NO_TIMESTAMP};
-use crate::Upstream;
-use crate::holder::{CheckState, LeasePolicy, Spent, WaitLimit, WaitResult};
+use crate::holder::{CheckState, LeasePolicy, Spent, WaitResult};
+use crate::{LeaseError, Upstream};
 
 impl<U: Upstream> LeaseAuthority<U> {
     pub(super) async fn await_lease(
@@ -27,12 +27,11 @@ impl<U: Upstream> LeaseAuthority<U> {
         if let Some((decision, source)) = self.spend_one(demand.key, &policy.spec.limit, cost) {
             return Ok(single_reply(&demand, decision, source));
         }
-        let wait_limit =
-            if self.upstream().away().is_some() { WaitLimit::None } else { WaitLimit::Until(deadline) };
+        let wait_until = self.upstream().away().is_none().then_some(deadline);
         let started = self.holder.now();
-        let result = match self.holder.check(demand.key, &policy, cost, wait_limit) {
+        let result = match self.holder.check(demand.key, &policy, cost, wait_until) {
             CheckState::NoRoom => return self.forward_to_owners(proposal, deadline).await,
-            CheckState::Answered(answer) => Some(WaitResult::Answer(answer)),
+            CheckState::Answered(answer) => Ok(answer),
             CheckState::Waiting(wait) => {
                 let demand_on_reserve = self.reserve_demand(&demand, &policy.spec, policy.terms);
                 // Admit from the rule's `max_overshoot` reserve instead of waiting for another region. An owner in this
@@ -57,7 +56,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         // The owner denied the lease request without seeing this cost, so an exact check may still make it recall tokens.
         // Skip that if the denial was cached, which shows that the owner would recall nothing.
         if cost > 1
-            && matches!(result, Some(WaitResult::Answer(Answer::Denied { asked: true, .. })))
+            && matches!(result, Ok(Answer::Denied { asked: true, .. }))
             && !matches!(self.holder.spend(demand.key, 0, self.holder.now()), Some(Spent::Denied(_)))
             && let Ok(reply) = self.check(&after_denial(proposal), deadline).await
         {
@@ -66,36 +65,36 @@ impl<U: Upstream> LeaseAuthority<U> {
         self.reply_from(&demand, &policy.spec.limit, cost, result)
     }
 
-    /// Converts the wallet's result, or `None` for a timeout, to a reply.
+    /// Converts the wallet's result to a reply.
     fn reply_from(
         &self,
         demand: &Demand,
         limit: &Limit,
         cost: u64,
-        result: Option<WaitResult>,
+        result: WaitResult,
     ) -> Result<ProposalReply, ProposeError> {
         let (decision, source) = match result {
-            Some(WaitResult::Answer(Answer::Taken { paid, remaining, reset_after })) => {
+            Ok(Answer::Taken { paid, remaining, reset_after }) => {
                 let source = match paid {
                     TokenSource::Owner => Source::Owner,
                     TokenSource::Lease => Source::Lease,
                 };
                 (admission(limit, cost, remaining, reset_after), source)
             }
-            Some(WaitResult::Answer(Answer::Denied { retry_after, reset_after, asked })) => {
+            Ok(Answer::Denied { retry_after, reset_after, asked }) => {
                 let CounterEstimate { beside: outside_cell, .. } =
                     self.holder.estimate(demand.key, self.holder.now());
                 // `asked`: the owner denied this very request.
                 let source = if asked { Source::Owner } else { Source::DenyCache };
                 (wallet_denial(limit, cost, outside_cell, retry_after, reset_after), source)
             }
-            Some(WaitResult::Refused(refusal)) => {
+            Err(LeaseError::Refused(refusal)) => {
                 return Ok(ProposalReply::by_owner(Reply::Refused(refusal)));
             }
-            Some(WaitResult::Overloaded) => {
+            Err(LeaseError::Overloaded) => {
                 return Err(ProposeError::Overloaded("the counter's owner is overloaded"));
             }
-            Some(WaitResult::Answer(Answer::Undecided)) | None => {
+            Ok(Answer::Undecided) | Err(LeaseError::Unreachable) => {
                 self.meters.undecided(1);
                 return Err(ProposeError::Unreachable);
             }

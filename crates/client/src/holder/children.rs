@@ -4,40 +4,32 @@
 //! deduplicates retries.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 
-use leasehold_lease::{EdgeId, LeaseReply, LeaseRequest, SubLeaseOutcome};
+use futures_util::future::Either;
+use leasehold_lease::{EdgeId, LeaseRequest, SubLeaseOutcome};
 use leasehold_model::RequestId;
 use leasehold_shard::Settled;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::stripe::SubLeaseResult;
 use super::{Holder, LeasePolicy, STRIPES_MASK};
-use crate::Upstream;
-
-/// The result of a child's lease request.
-#[derive(Debug)]
-pub(crate) enum SubLeaseState {
-    Answered(LeaseReply),
-    Waiting(oneshot::Receiver<SubLeaseResult>),
-    /// The wallet is full or draining.
-    NoRoom,
-}
+use crate::{LeaseError, Upstream};
 
 impl<U: Upstream> Holder<U> {
     /// Handles a child's lease request, which may be queued until `deadline`. A `policy` that `is_replaced` serves only this
-    /// request, and only if the key has no current one.
-    pub(crate) fn sub_lease(
+    /// request, and only if the key has no current one. `None`: the wallet is full or draining.
+    pub(crate) async fn sub_lease(
         &self,
         id: RequestId,
         ask: &LeaseRequest,
         policy: &LeasePolicy,
         is_replaced: bool,
         deadline: Instant,
-    ) -> SubLeaseState {
+    ) -> Option<SubLeaseResult> {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
-        self.shared.with_stripe_of(ask.key, now, |state| {
+        let reply = self.with_stripe_of(ask.key, now, |state| {
             let current = if is_replaced { state.wallet.limit(ask.key).cloned() } else { None };
             let outcome =
                 state.wallet.handle_child_request(id, ask, current.as_ref().unwrap_or(policy), deadline, now);
@@ -45,25 +37,26 @@ impl<U: Upstream> Holder<U> {
                 state.wallet.handle_limit_outdated(ask.key, now);
             }
             match outcome {
-                SubLeaseOutcome::Answered(leased) => SubLeaseState::Answered(leased),
-                SubLeaseOutcome::Waiting => SubLeaseState::Waiting(state.wait_for_sub_lease(id)),
-                SubLeaseOutcome::NoRoom => SubLeaseState::NoRoom,
+                SubLeaseOutcome::Answered(leased) => Some(Either::Left(ready(Ok(Ok(leased))))),
+                SubLeaseOutcome::Waiting => Some(Either::Right(state.wait_for_sub_lease(id))),
+                SubLeaseOutcome::NoRoom => None,
             }
-        })
+        })?;
+        Some(reply.await.unwrap_or(Err(LeaseError::Unreachable)))
     }
 
     /// Drops cached replies that the child will not request again. The low bits of its session select the stripe,
     /// because it stripes keys as this holder does. Replies to a child that does not are dropped when they expire.
     pub(crate) fn child_settled(&self, settled: Settled) {
         let stripe = usize::try_from(settled.session & STRIPES_MASK).expect("a stripe's number is small");
-        let mut state = self.shared.stripes[stripe].lock();
+        let mut state = self.stripes[stripe].lock();
         state.wallet.handle_child_settled(settled.session, settled.below);
     }
 
     /// Counts live sub-leases, and the children that hold them. Scans every key.
     pub(crate) fn sub_leases(&self) -> (usize, usize) {
         let (mut sub_leases, mut children) = (0, BTreeSet::<EdgeId>::new());
-        for stripe in &self.shared.stripes {
+        for stripe in &self.stripes {
             let state = stripe.lock();
             children.extend(state.wallet.children().inspect(|_| sub_leases += 1));
         }

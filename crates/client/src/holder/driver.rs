@@ -12,7 +12,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::Shared;
+use super::Holder;
 use super::stripe::{Effects, FallbackSlot};
 use crate::{LeaseError, Upstream, UpstreamAnswer};
 
@@ -24,28 +24,28 @@ const TIMERS_MAX: usize = 8;
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 pub(super) async fn run<U: Upstream>(
-    shared: Arc<Shared<U>>,
+    holder: Arc<Holder<U>>,
     mut answered: mpsc::UnboundedReceiver<UpstreamAnswer>,
 ) {
     let mut answers = Vec::with_capacity(ANSWERS_MAX);
-    let mut notices = shared.upstream.notices();
+    let mut notices = holder.upstream.notices();
     loop {
-        let sleep_for = shared.schedule_wake();
+        let sleep_for = holder.schedule_wake();
         tokio::select! {
             biased;
             Some(notice) = async { Some(notices.as_mut()?.recv().await) } => match notice {
-                Ok(notice) => drop(shared.notify(notice)),
+                Ok(notice) => drop(holder.notify(notice)),
                 Err(RecvError::Lagged(lost)) => tracing::debug!(lost, "notices from owners were dropped"),
                 Err(RecvError::Closed) => notices = None,
             },
             _ = answered.recv_many(&mut answers, ANSWERS_MAX) => {}
-            () = shared.wake_driver.notified() => {}
+            () = holder.wake_driver.notified() => {}
             () = sleep(sleep_for) => {}
         }
         for answer in answers.drain(..) {
-            shared.handle_response(&answer);
+            holder.handle_response(&answer);
         }
-        while shared.fire_timers() {
+        while holder.fire_timers() {
             tokio::task::yield_now().await;
             if !answered.is_empty() || notices.as_ref().is_some_and(|notices| !notices.is_empty()) {
                 break;
@@ -54,7 +54,7 @@ pub(super) async fn run<U: Upstream>(
     }
 }
 
-impl<U: Upstream> Shared<U> {
+impl<U: Upstream> Holder<U> {
     /// Publishes the next wake-up time and returns the time until then.
     fn schedule_wake(&self) -> Duration {
         // A thread that sets a timer concurrently either sees this value and wakes the task, or is seen by the scan

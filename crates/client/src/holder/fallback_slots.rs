@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
 
-use super::{LeasePolicy, Shared};
+use super::{Holder, LeasePolicy};
 use crate::{Grant, Upstream, UpstreamAnswer, UpstreamRequest};
 
 /// After this timeout, the next check on the shard requests a slot again.
@@ -114,7 +114,7 @@ impl SlotRequests {
     }
 }
 
-impl<U: Upstream> Shared<U> {
+impl<U: Upstream> Holder<U> {
     /// Adds a slot request to a lease request, if its rule has a reserve. Its slots are numbered below `edges`.
     pub(super) fn add_slot_request(&self, ask: &mut UpstreamRequest) {
         if ask.terms.has_reserve_or_overshoot() && !self.reserves.is_released() {
@@ -125,7 +125,7 @@ impl<U: Upstream> Shared<U> {
     }
 
     /// Requests the missing slots for a key and its rule's other keys.
-    pub(super) fn ensure_fallback_slot(&self, key: Key, policy: &LeasePolicy) {
+    pub(crate) fn ensure_fallback_slot(&self, key: Key, policy: &LeasePolicy) {
         self.ensure_slot_on_shard_of(key, policy);
         self.ensure_all_slots(key, &policy.spec, policy.terms);
     }
@@ -170,7 +170,7 @@ impl<U: Upstream> Shared<U> {
 
     /// Releases all slots for a successor to use, after waiting until `in_flight_deadline` for slot requests in flight. Slots that
     /// are not released by `deadline` expire.
-    pub(super) async fn release_slots(&self, in_flight_deadline: Instant, deadline: Instant) {
+    pub(super) async fn release_slots_after(&self, in_flight_deadline: Instant, deadline: Instant) {
         if self.upstream.away().is_some() {
             return;
         }
@@ -196,7 +196,7 @@ impl<U: Upstream> Shared<U> {
     }
 
     /// Counts shards on which a slot was requested and no usable one is held.
-    pub(super) fn shards_without_slot(&self) -> usize {
+    pub(crate) fn shards_without_slot(&self) -> usize {
         let (routing_keys, now) =
             (self.fallback_slots.requests.lock().routing_keys.clone(), self.clock.boot());
         routing_keys

@@ -195,8 +195,7 @@ impl StripeState {
 /// Replaces `Undecided` with the upstream's specific error, if there is one.
 fn wait_result(answer: Answer, outcome: Option<&Result<Grant, LeaseError>>) -> WaitResult {
     match (answer, outcome) {
-        (Answer::Undecided, Some(Err(LeaseError::Refused(refusal)))) => WaitResult::Refused(*refusal),
-        (Answer::Undecided, Some(Err(LeaseError::Overloaded))) => WaitResult::Overloaded,
-        (answer, _) => WaitResult::Answer(answer),
+        (Answer::Undecided, Some(Err(error))) => Err(*error),
+        (answer, _) => Ok(answer),
     }
 }

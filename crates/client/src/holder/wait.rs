@@ -9,12 +9,12 @@ use leasehold_model::Key;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Shared, WaitResult};
-use crate::Upstream;
+use super::{Holder, WaitResult};
+use crate::{LeaseError, Upstream};
 
 /// An entry in a key's queue. Dropping it cancels the request.
 pub(crate) struct Wait<'a, U: Upstream> {
-    shared: &'a Shared<U>,
+    holder: &'a Holder<U>,
     key: Key,
     /// `None` once answered or detached.
     ticket: Option<Ticket>,
@@ -29,24 +29,23 @@ impl<U: Upstream> fmt::Debug for Wait<'_, U> {
 
 impl<'a, U: Upstream> Wait<'a, U> {
     pub(super) const fn new(
-        shared: &'a Shared<U>,
+        holder: &'a Holder<U>,
         key: Key,
         ticket: Ticket,
         answer: oneshot::Receiver<WaitResult>,
     ) -> Self {
-        Self { shared, key, ticket: Some(ticket), answer }
+        Self { holder, key, ticket: Some(ticket), answer }
     }
 
-    /// Waits for the result. Returns `None` on timeout.
-    pub(crate) async fn until(mut self, deadline: Instant) -> Option<WaitResult> {
-        let answered = timeout_at(deadline, &mut self.answer).await.ok().and_then(Result::ok);
-        if answered.is_some() {
+    /// Waits for the result. At the deadline, the owner counts as unreachable.
+    pub(crate) async fn until(mut self, deadline: Instant) -> WaitResult {
+        if let Ok(Ok(result)) = timeout_at(deadline, &mut self.answer).await {
             self.ticket = None;
-            return answered;
+            return result;
         }
         self.give_up();
         // An answer that raced with the cancellation has been charged, so use it.
-        self.answer.try_recv().ok()
+        self.answer.try_recv().unwrap_or(Err(LeaseError::Unreachable))
     }
 
     /// Detaches the request. It stays queued, and is charged when tokens arrive.
@@ -56,8 +55,8 @@ impl<'a, U: Upstream> Wait<'a, U> {
 
     fn give_up(&mut self) {
         if let Some(ticket) = self.ticket.take() {
-            let now = self.shared.clock.boot();
-            self.shared.with_stripe_of(self.key, now, |state| state.cancel_wait(self.key, ticket, now));
+            let now = self.holder.clock.boot();
+            self.holder.with_stripe_of(self.key, now, |state| state.cancel_wait(self.key, ticket, now));
         }
     }
 }

@@ -94,8 +94,7 @@ impl Rehomer {
             if !migration.is_before_switch(&self.context.control()) {
                 break;
             }
-            let batch =
-                Batch { commands: vec![Command::Reset(Reset { keys: keys.to_vec() })], ..Batch::default() };
+            let batch = Batch::of(Vec::new(), Command::Reset(Reset { keys: keys.to_vec() }));
             let replies = self.router.propose(batch, Instant::now() + REQUEST_TIMEOUT).await;
             replies.map_err(|_| RehomeError::Write(migration.shards.of(keys[0])))?;
         }

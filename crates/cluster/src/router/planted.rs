@@ -26,7 +26,7 @@ pub(super) fn answer_as_follower(
     if !is_planted || local.serves(group) {
         return None;
     }
-    let batch = Batch { limits: limits.to_vec(), commands: vec![command.clone()], ..Batch::default() };
+    let batch = Batch::of(limits.to_vec(), command.clone());
     let decide = |machine: &ShardMachine| {
         // The newest applied timestamp, with the boot time at which it arrived.
         let anchor = machine.clock_origin().anchor?;

@@ -253,7 +253,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 return Ok(PlanStatus::Unreachable);
             }
             // Boxed, so that the future of a healthy request does not carry its size.
-            box_in_place(|| self.decide_in_partial_outage(planner, plan, down, deadline)).await
+            Box::pin(self.decide_in_partial_outage(planner, plan, down, deadline)).await
         } else if self.record_in_background(planner, plan, deadline) {
             Ok(PlanStatus::Unreachable)
         } else if self.charge_if_overdue(planner, plan, deadline) {

@@ -53,7 +53,7 @@ pub(super) async fn call_owners(
     let result = if first.ask.is_peek() {
         deadline.call(|| authority.preview(&limits, &terms, &acquire, deadline.0)).await?
     } else {
-        let batch = Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() };
+        let batch = Batch::of(limits, Command::Acquire(acquire));
         deadline.call(|| authority.propose(Proposal { batch, terms }, deadline.0)).await?
     };
     let CallResult::Answered(proposed) = result else {

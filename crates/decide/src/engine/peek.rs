@@ -33,11 +33,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
 
     /// Gives the verdicts of an ordinary check, and what its counters have left without the charge.
     async fn dry_run(&self, plan: &mut Plan, deadline: Deadline) -> Result<PlanStatus, CheckError> {
-        let status = match self.preview(plan, plan.as_preview(), deadline).await? {
-            CallResult::Answered(previewed) => record_reply(plan, previewed)?,
-            CallResult::Unreachable => PlanStatus::Unreachable,
-            CallResult::DeadlinePassed => PlanStatus::Done,
-        };
+        let previewed = self.preview(plan, plan.as_preview(), deadline).await?;
+        let status = record_reply(plan, previewed)?;
         plan.undo_grants();
         Ok(status)
     }

@@ -19,7 +19,7 @@ use leasehold_wire::peer::LeaseFlow;
 use tokio::time::Instant;
 
 use super::upstream::NodeUpstream;
-use super::{KeyCounts, NodeAuthority};
+use super::{KeyCounts, NodeAuthority, only_reply};
 
 /// The longest wait for a caller without a deadline. It exceeds an election, so such a caller does not notice a failover.
 const TIMEOUT_MAX: Duration = Duration::from_secs(2);
@@ -61,21 +61,6 @@ impl ClusterAuthority {
         &self.cluster
     }
 
-    /// Proposes a batch to the leaders of its counters' shards.
-    pub(crate) async fn submit(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
-        self.cluster.propose(batch, deadline).await.map_err(to_propose_error)
-    }
-
-    /// Previews an acquire without charging it.
-    pub(crate) async fn peek(
-        &self,
-        limits: &[LimitSpec],
-        acquire: &Acquire,
-        deadline: Instant,
-    ) -> Result<Reply, ProposeError> {
-        self.cluster.preview(limits, acquire, deadline).await.map_err(to_propose_error)
-    }
-
     fn deadline_or_default(&self, deadline: Option<Instant>) -> Instant {
         deadline.unwrap_or_else(|| Instant::now() + self.timeout)
     }
@@ -103,10 +88,8 @@ impl Authority for ClusterAuthority {
         if let Some(leases) = &self.leases {
             return leases.propose(proposal, deadline).await;
         }
-        let mut replies = self.submit(proposal.batch, self.deadline_or_default(deadline)).await?;
-        // A proposal has one command, and so one reply.
-        let reply = replies.pop();
-        reply.map(ProposalReply::by_owner).ok_or(ProposeError::Unreachable)
+        let deadline = self.deadline_or_default(deadline);
+        propose_to_leaders(&self.cluster, proposal.batch, deadline).await.map(ProposalReply::by_owner)
     }
 
     async fn preview(
@@ -119,7 +102,8 @@ impl Authority for ClusterAuthority {
         if let Some(leases) = &self.leases {
             return leases.preview(limits, settings, acquire, deadline).await;
         }
-        self.peek(limits, acquire, self.deadline_or_default(deadline)).await.map(ProposalReply::by_owner)
+        let deadline = self.deadline_or_default(deadline);
+        preview_at_leaders(&self.cluster, limits, acquire, deadline).await.map(ProposalReply::by_owner)
     }
 
     /// Decides from this node's fallback reserve, while the owner is unreachable.
@@ -210,7 +194,25 @@ impl NodeAuthority for ClusterAuthority {
     }
 }
 
-pub(super) fn to_propose_error(unanswered: RequestError) -> ProposeError {
+/// Proposes a batch of one command to the leaders of its counters' shards.
+pub(crate) async fn propose_to_leaders(
+    cluster: &Cluster,
+    batch: Batch,
+    deadline: Instant,
+) -> Result<Reply, ProposeError> {
+    only_reply(cluster.propose(batch, deadline).await.map_err(to_propose_error)?)
+}
+
+pub(crate) async fn preview_at_leaders(
+    cluster: &Cluster,
+    limits: &[LimitSpec],
+    acquire: &Acquire,
+    deadline: Instant,
+) -> Result<Reply, ProposeError> {
+    cluster.preview(limits, acquire, deadline).await.map_err(to_propose_error)
+}
+
+fn to_propose_error(unanswered: RequestError) -> ProposeError {
     match unanswered {
         // A node is also `Forming` after a restart without a quorum, which is an outage.
         RequestError::Deadline | RequestError::Unreached | RequestError::Forming => ProposeError::Unreachable,

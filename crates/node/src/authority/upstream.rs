@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use super::cluster::to_propose_error;
+use super::{preview_at_leaders, propose_to_leaders};
 use crate::clock;
 
 /// The round-trip estimate before the first measurement.
@@ -92,13 +92,13 @@ impl Upstream for NodeUpstream {
                 (self.cluster.clone(), Arc::clone(&self.shared), answers.clone());
             let task = async move {
                 let sent = clock::boot();
-                let replies = cluster.propose(batch, deadline).await.map_err(to_propose_error);
-                if replies.is_ok() {
+                let reply = propose_to_leaders(&cluster, batch, deadline).await;
+                if reply.is_ok() {
                     shared.record_round_trip(clock::boot().since(sent));
                 }
                 shared.in_flight.lock().remove(&id);
                 // The wallet is dropped at shutdown.
-                let _ = answers.send(UpstreamAnswer { id, outcome: outcome(replies) });
+                let _ = answers.send(UpstreamAnswer { id, outcome: outcome(&reply) });
             };
             self.runtime.spawn(task.instrument(leasehold_observe::trace::current_span()));
         }
@@ -112,9 +112,7 @@ impl Upstream for NodeUpstream {
             shards.dedup();
             shards.into_iter().for_each(|shard| self.count_hop(shard));
         }
-        let mut replies = self.cluster.propose(proposal.batch, deadline).await.map_err(to_propose_error)?;
-        // A proposal has one command, and so one reply.
-        replies.pop().ok_or(ProposeError::Unreachable)
+        propose_to_leaders(&self.cluster, proposal.batch, deadline).await
     }
 
     async fn preview(
@@ -124,7 +122,7 @@ impl Upstream for NodeUpstream {
         acquire: &Acquire,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        self.cluster.preview(limits, acquire, deadline).await.map_err(to_propose_error)
+        preview_at_leaders(&self.cluster, limits, acquire, deadline).await
     }
 
     fn check_locally(&self, spec: &LimitSpec, demand: Demand) -> Option<Reply> {
@@ -158,11 +156,11 @@ impl Shared {
     }
 }
 
-fn outcome(replies: Result<Vec<Reply>, ProposeError>) -> Result<Grant, LeaseError> {
-    match replies.as_deref() {
+const fn outcome(reply: &Result<Reply, ProposeError>) -> Result<Grant, LeaseError> {
+    match *reply {
         // `slot_parts: 1`: the holder gets the whole share of its fallback slot.
-        Ok(&[Reply::Leased(leased)]) => Ok(Grant { leased, slot_parts: 1 }),
-        Ok(&[Reply::Refused(refusal)]) => Err(LeaseError::Refused(refusal)),
+        Ok(Reply::Leased(leased)) => Ok(Grant { leased, slot_parts: 1 }),
+        Ok(Reply::Refused(refusal)) => Err(LeaseError::Refused(refusal)),
         Err(ProposeError::Overloaded(_)) => Err(LeaseError::Overloaded),
         Ok(_) | Err(ProposeError::Unreachable) => Err(LeaseError::Unreachable),
     }
@@ -177,11 +175,11 @@ mod tests {
     #[test]
     fn only_an_owners_reply_refuses_a_lease_request() {
         assert_eq!(
-            outcome(Ok(vec![Reply::Refused(Refusal::Malformed)])),
+            outcome(&Ok(Reply::Refused(Refusal::Malformed))),
             Err(LeaseError::Refused(Refusal::Malformed))
         );
-        assert_eq!(outcome(Err(ProposeError::Unreachable)), Err(LeaseError::Unreachable));
-        assert_eq!(outcome(Err(ProposeError::Overloaded(""))), Err(LeaseError::Overloaded));
-        assert_eq!(outcome(Ok(Vec::new())), Err(LeaseError::Unreachable));
+        assert_eq!(outcome(&Err(ProposeError::Unreachable)), Err(LeaseError::Unreachable));
+        assert_eq!(outcome(&Err(ProposeError::Overloaded(""))), Err(LeaseError::Overloaded));
+        assert_eq!(outcome(&Ok(Reply::Reset(0))), Err(LeaseError::Unreachable));
     }
 }

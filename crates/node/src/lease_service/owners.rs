@@ -4,14 +4,14 @@ use std::future::Future;
 
 use leasehold_cluster::Phase;
 use leasehold_control::FeatureLevels;
-use leasehold_decide::ProposeError;
+use leasehold_decide::{Authority as _, Proposal, ProposeError};
 use leasehold_lease::recall::Notice;
 use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
-use crate::authority::{ClusterAuthority, LocalAuthority};
+use crate::authority::{ClusterAuthority, LocalAuthority, preview_at_leaders, propose_to_leaders};
 
 /// Sends sidecars' commands to the owners of their counters.
 pub trait Owners: Send + Sync + 'static {
@@ -42,7 +42,7 @@ pub trait Owners: Send + Sync + 'static {
     /// first.
     fn notices(&self) -> impl Future<Output = Option<broadcast::Receiver<Notice>>> + Send;
 
-    /// Applies a batch by `deadline`, and returns one reply per command, in order.
+    /// Applies a batch of one command by `deadline`.
     ///
     /// # Errors
     /// The batch was not applied, or the outcome is unknown.
@@ -50,7 +50,7 @@ pub trait Owners: Send + Sync + 'static {
         &self,
         batch: Batch,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Vec<Reply>, ProposeError>> + Send;
+    ) -> impl Future<Output = Result<Reply, ProposeError>> + Send;
 
     /// Previews an acquire by `deadline`, without charging it.
     ///
@@ -82,8 +82,8 @@ impl Owners for LocalAuthority {
         Some(self.subscribe())
     }
 
-    async fn apply(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
-        self.submit(&batch, Some(deadline)).await
+    async fn apply(&self, batch: Batch, deadline: Instant) -> Result<Reply, ProposeError> {
+        Ok(self.propose(Proposal { batch, terms: Vec::new() }, Some(deadline)).await?.reply)
     }
 
     async fn peek(
@@ -92,7 +92,7 @@ impl Owners for LocalAuthority {
         acquire: Acquire,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        Self::peek(self, &limits, &acquire, Some(deadline)).await
+        Ok(self.preview(&limits, &[], &acquire, Some(deadline)).await?.reply)
     }
 }
 
@@ -140,8 +140,8 @@ impl Owners for ClusterAuthority {
         self.cluster().notices()
     }
 
-    async fn apply(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
-        self.submit(batch, deadline).await
+    async fn apply(&self, batch: Batch, deadline: Instant) -> Result<Reply, ProposeError> {
+        propose_to_leaders(self.cluster(), batch, deadline).await
     }
 
     async fn peek(
@@ -150,6 +150,6 @@ impl Owners for ClusterAuthority {
         acquire: Acquire,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        Self::peek(self, &limits, &acquire, deadline).await
+        preview_at_leaders(self.cluster(), &limits, &acquire, deadline).await
     }
 }

@@ -421,10 +421,9 @@ fn weight(outcome: &Outcome) -> usize {
 }
 
 async fn execute<O: Owners>(shared: &Shared<O>, work: Option<Work>, deadline: Instant) -> Outcome {
-    let apply = async |batch| shared.owners.apply(batch, deadline).await.map(|mut replies| replies.pop());
     let reply = match work {
-        Some(Work::Apply(batch)) => apply(batch).await,
-        Some(Work::Preview(limits, acquire)) => shared.owners.peek(limits, acquire, deadline).await.map(Some),
+        Some(Work::Apply(batch)) => shared.owners.apply(batch, deadline).await,
+        Some(Work::Preview(limits, acquire)) => shared.owners.peek(limits, acquire, deadline).await,
         Some(Work::SubLease(request)) => {
             let broker = shared.broker.as_ref().expect("a sub-lease is planned only with a broker");
             if let Some(outcome) = broker.sub_lease(request.clone(), deadline).await {
@@ -433,13 +432,13 @@ async fn execute<O: Owners>(shared: &Shared<O>, work: Option<Work>, deadline: In
             let SubLeaseRequest { id, spec, ask, settled } = request;
             // Only the waiting checks are charged. The return of a lease would go to a broker, which does not know it.
             let ask = LeaseRequest { want: ask.need, usage: Vec::new(), ..ask };
-            apply(Batch::of_lease(id, spec, ask, settled)).await
+            shared.owners.apply(Batch::of_lease(id, spec, ask, settled), deadline).await
         }
         None => return Outcome::Refused(Refusal::Malformed),
     };
     match reply {
-        Ok(Some(reply)) => outcome(reply),
-        Ok(None) | Err(ProposeError::Unreachable) => Outcome::Unanswered(UndecidedReason::Unreachable),
+        Ok(reply) => outcome(reply),
+        Err(ProposeError::Unreachable) => Outcome::Unanswered(UndecidedReason::Unreachable),
         Err(ProposeError::Overloaded(_)) => Outcome::Unanswered(UndecidedReason::Overloaded),
     }
 }

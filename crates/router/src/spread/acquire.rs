@@ -29,7 +29,6 @@ use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Refusal, Reply}
 use super::request_id::{IdChosenBy, REUSED};
 use super::rollback::{Denial, ROLLBACK_TIMEOUT, resolve_deadline};
 use super::running::{RunningCheck, has_report};
-use super::single_command_batch;
 use super::split::{Outcome, Part, PartId, merge_acquired, split_acquire};
 use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
@@ -436,10 +435,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             acquire.append_digest(&mut limits, marker, digest.unwrap_or_default());
         }
         let settled = self.batch.settled.clone();
-        self.router.shard_call(
-            part.shard,
-            Batch { settled, ..single_command_batch(limits, Command::Acquire(acquire)) },
-        )
+        self.router.shard_call(part.shard, Batch { settled, ..Batch::of(limits, Command::Acquire(acquire)) })
     }
 }
 

@@ -152,7 +152,7 @@ impl<H: Host> Router<H> {
     /// A reset of nothing carries the acknowledgement that drops a registration.
     async fn withdraw(&self, shard: ShardId, id: RequestId, deadline: Time) {
         let settled = vec![Settled { session: id.session, below: id.seq.saturating_add(1) }];
-        let nothing = super::single_command_batch(Vec::new(), Command::Reset(Reset { keys: Vec::new() }));
+        let nothing = Batch::of(Vec::new(), Command::Reset(Reset { keys: Vec::new() }));
         let (call, now) = (self.shard_call(shard, Batch { settled, ..nothing }), self.host().now());
         let withdraw = || async move { call.reply(deadline + GRACE).await };
         let until = now + deadline.since(now) / REGISTRATION_TIME_DIVISOR;
@@ -194,11 +194,7 @@ impl<H: Host> Router<H> {
         late::mark(&mut limits, WhenLate::Unspecified);
         let mut registration = Acquire { id: Some(id), remember_denial: true, demands: Vec::new() };
         registration.append_digest(&mut limits, Operation::Bind, acquire.digest(&batch.limits));
-        Some(Registration {
-            shard,
-            id,
-            batch: super::single_command_batch(limits, Command::Acquire(registration)),
-        })
+        Some(Registration { shard, id, batch: Batch::of(limits, Command::Acquire(registration)) })
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold_model::{RequestId, ShardId, Stamp};
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Command, Refund, RefundItem, Refusal, Reply};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Refund, RefundItem, Refusal, Reply};
 
 use super::split::{Part, rollback_items, split_acquire};
 use crate::shard_call::ShardCall;
@@ -143,10 +143,7 @@ impl<H: Host> Router<H> {
             Some(id) if self.supports_request_binding() => Refund::rollback_id(id),
             Some(id) => RequestId { session: id.session ^ ROLLBACK_SALT, ..id },
         };
-        let call = self.shard_call(
-            shard,
-            super::single_command_batch(Vec::new(), Command::Refund(Refund { id, items })),
-        );
+        let call = self.shard_call(shard, Batch::of(Vec::new(), Command::Refund(Refund { id, items })));
         if !matches!(self.retry(&call, deadline).await, Ok(Reply::Refunded(_))) {
             meters.count(Count::Stranded);
         }

@@ -11,7 +11,6 @@ use leasehold_shard::{Demand, LimitSpec};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::spread::single_command_batch;
 use crate::{Group, Leaders, Task, Timer};
 
 const NOW: Time = Time(1_000_000_000);
@@ -78,7 +77,7 @@ fn a_check_that_fails_closed_shares_no_message_with_the_retry_of_a_late_one() {
         let spec = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
         let demand = Demand { key: Key::MIN, limit: 0, ask: TokenRequest::exactly(1), shadow: false };
         let check = Command::Acquire(Acquire { demands: vec![demand], ..Acquire::default() });
-        let call = || router.shard_call(ShardId(0), single_command_batch(vec![spec.clone()], check.clone()));
+        let call = || router.shard_call(ShardId(0), Batch::of(vec![spec.clone()], check.clone()));
 
         router.roll_back_late(call(), Shards::new(1).unwrap(), NOW);
         let next = call();
