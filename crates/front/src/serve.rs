@@ -5,14 +5,17 @@
 
 mod activity;
 mod bind;
+mod body;
 mod connection;
 mod guard;
 mod handler;
+mod http1;
 mod http2;
 mod limits;
 mod listener;
 mod permit;
 mod socket;
+mod target;
 mod task;
 mod timer;
 mod traced;
@@ -30,11 +33,11 @@ use tokio_util::task::TaskTracker;
 
 use crate::Authenticator;
 pub use bind::{ReservedPort, bind_dual_stack, bind_tcp};
+pub use body::{BodyError, RequestBody};
 pub use handler::{ClientHandler, Handler, ResponseBody, admin_router, client_router};
 pub use http2::errors::http2_errors;
 pub use limits::ServerLimits;
 pub use listener::{Connection, Listener, ListenerOptions};
-pub use permit::{BodyError, RequestBody};
 pub use socket::{SocketError, SocketListener};
 
 use guard::Middleware;

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::activity::{Activity, TrackedBody, WriteTimeout};
 use super::guard::Middleware;
+use super::http1::Http1Stream;
 use super::http2::Http2Stream;
 use super::limits::ServerLimits;
 use super::listener::{DynConnection, ListenerOptions};
@@ -190,7 +191,8 @@ async fn serve_http(
     let streams = StreamExecutor::default();
     match protocol {
         Protocol::Http1 => {
-            let connection = pin!(http1(limits).serve_connection(TokioIo::new(stream), service));
+            let io = TokioIo::new(Http1Stream { stream, activity });
+            let connection = pin!(http1(limits).serve_connection(io, service));
             let shutdown = http1::Connection::graceful_shutdown;
             streams.run(pin!(drive(connection, shutdown, activity, None, ending, limits))).await
         }

@@ -4,24 +4,24 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
-use futures_util::FutureExt as _;
-use http::header::CONTENT_TYPE;
+use http::header::{CONNECTION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
-use http_body_util::{BodyExt as _, Either, Limited};
+use http_body_util::Either;
 use hyper::body::Incoming;
 use leasehold_identity::PeerCertificate;
 use leasehold_limit::check::RETRY_UNDECIDED;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tonic::Code;
 use tracing::Instrument as _;
 
+use super::body::{self, RequestBody, RequestState};
 use super::handler::{DynHandler, ResponseBody};
 use super::limits::ServerLimits;
-use super::permit::{Permit, RequestBody};
+use super::permit::Permit;
 use super::traced;
 use crate::access::authenticator::{Authenticator, Rejection};
 use crate::grpc;
@@ -30,9 +30,6 @@ use crate::request::timeout::{LISTENER_LIMITS, ListenerLimits, within};
 
 /// Exempt from load shedding, or an orchestrator would restart a process for being busy.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/healthcheck"];
-
-/// More than a check takes. The stream of a larger body is reset.
-const DISCARDED_BYTES_MAX: usize = 16 * 1024;
 
 const SHED: &str = "too many requests are in flight; retry later";
 const TIMED_OUT: &str = "the request was not answered in time; retry later";
@@ -71,24 +68,33 @@ impl Middleware {
         let trace = Trace::begin(&request);
         let span = traced::span(request.uri().path(), request.headers());
         let is_grpc = grpc::is_service(request.uri().path());
-        let response = match self.admit(&mut request, is_grpc, peer, certificate) {
-            ControlFlow::Break(refusal) => {
-                discard_body(request, self.listener.request_timeout);
-                refusal
-            }
+        let (version, is_head) = (request.version(), request.method() == Method::HEAD);
+        let (mut response, unread) = match self.admit(&mut request, is_grpc, peer, certificate) {
+            ControlFlow::Break(refusal) => (refusal, Some(request.into_body())),
             ControlFlow::Continue(permit) => {
-                let request = request.map(|body| RequestBody::new(body, permit.clone()));
+                let state = Arc::new(RequestState { permit, unread: Mutex::default() });
+                let request = request.map(|body| RequestBody::new(body, Arc::clone(&state)));
                 let answer = self.handler.answer_boxed(request);
                 let answer = pin!(LISTENER_LIMITS.scope(self.listener, answer).instrument(span.clone()));
-                match within(answer, self.listener.request_timeout).await {
-                    _ if permit.is_some_and(|permit| permit.is_shed()) => {
+                let response = match within(answer, self.listener.request_timeout).await {
+                    _ if state.permit.as_ref().is_some_and(Permit::is_shed) => {
                         refuse(is_grpc, Code::Unavailable, SHED)
                     }
                     Some(response) => response,
                     None => refuse(is_grpc, Code::DeadlineExceeded, TIMED_OUT),
-                }
+                };
+                (response, state.unread.lock().take())
             }
         };
+        if let Some(body) = unread
+            && !Box::pin(body::discard(body, version)).await
+        {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        // hyper leaves the body out only over HTTP/1.
+        if is_head && version == Version::HTTP_2 {
+            *response.body_mut() = Either::Right(axum::body::Body::empty());
+        }
         span.record("http.response.status_code", i64::from(response.status().as_u16()));
         trace.end(peer, response.status());
         response
@@ -101,7 +107,7 @@ impl Middleware {
         is_grpc: bool,
         peer: SocketAddr,
         certificate: &PeerCertificate,
-    ) -> ControlFlow<Response<ResponseBody>, Option<Arc<Permit>>> {
+    ) -> ControlFlow<Response<ResponseBody>, Option<Permit>> {
         if is_grpc && !speaks_grpc(request) {
             return ControlFlow::Break(not_grpc());
         }
@@ -124,18 +130,6 @@ impl Middleware {
             request.extensions_mut().insert(ConnectInfo(peer));
         }
         ControlFlow::Continue(permit)
-    }
-}
-
-/// Lets the body of a refused HTTP/2 request arrive. h2 would reset its stream, count the body as the peer's error, and close
-/// the connection after a thousand of those in its lifetime.
-fn discard_body(request: Request<Incoming>, timeout: Duration) {
-    if request.version() == Version::HTTP_2 {
-        let mut body = Limited::new(request.into_body(), DISCARDED_BYTES_MAX);
-        let mut discard = Box::pin(async move { while let Some(Ok(_)) = body.frame().await {} });
-        if discard.as_mut().now_or_never().is_none() {
-            leasehold_task::spawn(tokio::time::timeout(timeout, discard));
-        }
     }
 }
 

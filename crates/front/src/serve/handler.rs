@@ -12,7 +12,7 @@ use leasehold_model::future::box_in_place;
 use leasehold_wire::proto::leasehold::v1::lease_service_server::LeaseService;
 use tower::ServiceExt;
 
-use super::permit::RequestBody;
+use super::body::RequestBody;
 use crate::erased::{AnyAdmin, AnyDecider};
 use crate::grpc::LimiterService;
 use crate::http::{HttpConfig, JsonApi};

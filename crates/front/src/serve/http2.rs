@@ -1,10 +1,11 @@
-//! Sits between a connection and h2, for two things that h2 has no hook for: accepting any `:authority`, and reporting the
-//! errors that it sends.
+//! Sits between a connection and h2, for two things that h2 has no hook for: repairing the pseudo-headers that it would reject, and
+//! reporting the errors that it sends.
 //!
-//! Invariant: no byte is added or removed, and at most one incomplete frame is held back. h2 still validates everything.
+//! Invariant: only header blocks change, and at most one incomplete block is held back. h2 still validates everything.
 
-mod authority;
 pub(super) mod errors;
+mod header_frames;
+mod pseudo_headers;
 #[cfg(test)]
 mod tests;
 
@@ -13,44 +14,46 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::errors::ErrorCodeScanner;
+use self::header_frames::{HEADERS, Inspected};
 use super::connection::PREFACE;
 
 const FRAME_HEADER_BYTES: usize = 9;
-/// The largest payload that the server accepts. A larger frame is passed on at once, for h2 to reject.
-const PAYLOAD_BYTES_MAX: usize = 16_384;
-const HEADERS: u8 = 1;
 
 /// The header of a frame (RFC 9113, section 4.1).
 struct Frame {
     payload_bytes: usize,
     kind: u8,
     flags: u8,
+    stream: [u8; 4],
 }
 
 impl Frame {
     fn parse(bytes: &[u8]) -> Option<Self> {
-        let &[high, middle, low, kind, flags, ..] = bytes.first_chunk::<FRAME_HEADER_BYTES>()?;
+        let &[high, middle, low, kind, flags, stream @ ..] = bytes.first_chunk::<FRAME_HEADER_BYTES>()?;
         Some(Self {
             payload_bytes: usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low),
             kind,
             flags,
+            stream,
         })
     }
 }
 
-/// A connection wrapper that repairs incoming HEADERS frames and inspects outgoing frames for
+/// A connection wrapper that repairs incoming header blocks and inspects outgoing frames for
 /// errors.
 pub(super) struct Http2Stream<S> {
     stream: S,
     peer: SocketAddr,
     /// Incoming bytes until the next frame begins.
     skip_bytes: usize,
-    /// Bytes that h2 has not read yet. It may read the first `scanned_bytes` of them.
-    held: Vec<u8>,
-    scanned_bytes: usize,
+    /// The start of an incomplete frame header or header block.
+    held: BytesMut,
+    /// The bytes before `held` that h2 has not read yet.
+    scanned: BytesMut,
     sent: ErrorCodeScanner,
 }
 
@@ -60,27 +63,40 @@ impl<S> Http2Stream<S> {
             stream,
             peer,
             skip_bytes: PREFACE.len(),
-            held: Vec::new(),
-            scanned_bytes: 0,
+            held: BytesMut::new(),
+            scanned: BytesMut::new(),
             sent: ErrorCodeScanner::default(),
         }
     }
+
+    /// Moves what is complete from `held` to `scanned`, with its repairs.
+    fn scan_held(&mut self) {
+        let mut rest = &self.held[..];
+        loop {
+            let (passed, next) = scan(rest, &mut self.skip_bytes);
+            self.scanned.extend_from_slice(&rest[..passed]);
+            rest = &rest[passed..];
+            let Inspected::Repaired { bytes, frames } = next else { break };
+            self.scanned.extend_from_slice(&frames);
+            rest = &rest[bytes..];
+        }
+        self.held.advance(self.held.len() - rest.len());
+    }
 }
 
-/// Repairs the complete HEADERS frames in `bytes`, by overwriting an `:authority` that h2 would reject.
-/// Returns how many bytes can be passed on.
-fn scan(bytes: &mut [u8], skip_bytes: &mut usize) -> usize {
+/// Returns how many of the `bytes` can be passed on as they are, and what follows those.
+fn scan(bytes: &[u8], skip_bytes: &mut usize) -> (usize, Inspected) {
     let mut at = 0;
     loop {
         let skipped = (*skip_bytes).min(bytes.len() - at);
         at += skipped;
         *skip_bytes -= skipped;
-        let Some(frame) = Frame::parse(&bytes[at..]) else { return at };
-        if frame.kind == HEADERS && frame.payload_bytes <= PAYLOAD_BYTES_MAX {
-            let Some(payload) = bytes[at + FRAME_HEADER_BYTES..].get_mut(..frame.payload_bytes) else {
-                return at;
-            };
-            authority::repair(payload, frame.flags);
+        let Some(frame) = Frame::parse(&bytes[at..]) else { return (at, Inspected::Incomplete) };
+        if frame.kind == HEADERS {
+            match header_frames::inspect(&bytes[at..], &frame) {
+                Inspected::Unchanged => {}
+                next @ (Inspected::Incomplete | Inspected::Repaired { .. }) => return (at, next),
+            }
         }
         *skip_bytes = FRAME_HEADER_BYTES + frame.payload_bytes;
     }
@@ -93,23 +109,23 @@ impl<S: AsyncRead + Unpin> AsyncRead for Http2Stream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let (this, start) = (self.get_mut(), buffer.filled().len());
-        while this.scanned_bytes == 0 {
+        while this.scanned.is_empty() {
             ready!(Pin::new(&mut this.stream).poll_read(cx, buffer))?;
-            let read = &mut buffer.filled_mut()[start..];
+            let read = &buffer.filled()[start..];
             if read.is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            let passed = if this.held.is_empty() { scan(read, &mut this.skip_bytes) } else { 0 };
+            let passed = if this.held.is_empty() { scan(read, &mut this.skip_bytes).0 } else { 0 };
             this.held.extend_from_slice(&read[passed..]);
             buffer.set_filled(start + passed);
+            this.scan_held();
             if passed > 0 {
-                return Poll::Ready(Ok(()));
+                break;
             }
-            this.scanned_bytes = scan(&mut this.held, &mut this.skip_bytes);
         }
-        let passed = this.scanned_bytes.min(buffer.remaining());
-        buffer.put_slice(this.held.drain(..passed).as_slice());
-        this.scanned_bytes -= passed;
+        let passed = this.scanned.len().min(buffer.remaining());
+        buffer.put_slice(&this.scanned[..passed]);
+        this.scanned.advance(passed);
         Poll::Ready(Ok(()))
     }
 }

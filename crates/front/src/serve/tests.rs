@@ -5,6 +5,7 @@ mod cost;
 mod cross_site;
 mod drain;
 mod http2;
+mod proxies;
 
 use std::net::SocketAddr;
 

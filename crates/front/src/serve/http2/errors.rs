@@ -18,11 +18,7 @@ const HARMLESS: [u32; 3] = [0, 5, 8];
 
 /// Error code, metric label and fix. The last row is for all other codes.
 const REASONS: [(u32, &str, &str); 5] = [
-    (
-        1,
-        "protocol_error",
-        "the request is malformed: in Envoy, set `authority:` in `envoy_grpc` to a host name; LEASEHOLD_LOG=info,h2=debug shows the cause",
-    ),
+    (1, "protocol_error", "the request is malformed: LEASEHOLD_LOG=info,h2=debug shows the cause"),
     (7, "refused_stream", "raise intake.streams_per_connection_max, or use more connections"),
     (9, "compression_error", "send fewer headers, or raise intake.header_bytes_max"),
     (

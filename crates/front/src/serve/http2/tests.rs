@@ -1,4 +1,4 @@
-//! `Http2Stream` replaces an invalid `:authority` with a valid one of the same length, and finds the error codes in
+//! `Http2Stream` replaces an invalid `:authority` or `:path` with a valid one of the same length, and finds the error codes in
 //! the frames that the server sends. Both work for any encoding, and however the bytes are split.
 
 use proptest::collection::vec;
@@ -24,31 +24,28 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-fn literal(text: &str, is_huffman: bool) -> Vec<u8> {
+fn literal(text: impl AsRef<[u8]>, is_huffman: bool) -> Vec<u8> {
     let mut bytes = Vec::new();
-    if is_huffman {
-        httlib_huffman::encode(text.as_bytes(), &mut bytes).unwrap();
-    } else {
-        bytes.extend(text.bytes());
-    }
-    let (length, flag) = (u8::try_from(bytes.len()).unwrap(), u8::from(is_huffman) << 7);
-    [if length < 127 { vec![flag | length] } else { vec![flag | 127, length - 127] }, bytes].concat()
+    pseudo_headers::write_literal(&mut bytes, text.as_ref(), is_huffman).unwrap();
+    bytes
 }
 
-/// The authorities of the requests that h2 accepts, when it gets `sent` in pieces of `piece_bytes`.
+/// The targets of the requests that h2 accepts, when it gets `sent` in pieces of `piece_bytes`.
 #[tokio::main(flavor = "current_thread")]
-async fn accepted(sent: Vec<u8>, piece_bytes: usize) -> Vec<String> {
+async fn accepted(sent: Vec<u8>, piece_bytes: usize) -> Vec<http::Uri> {
     let (mut client, server) = tokio::io::duplex(piece_bytes);
     tokio::spawn(async move { client.write_all(&sent).await });
     let mut repaired = Vec::new();
     Http2Stream::new(server, ([127, 0, 0, 1], 1).into()).read_to_end(&mut repaired).await.unwrap();
-    let (mut client, server) = tokio::io::duplex(1 << 16);
+    let (mut client, server) = tokio::io::duplex(1 << 20);
     client.write_all(&repaired).await.unwrap();
     let mut connection = h2::server::handshake(server).await.unwrap();
     let mut found = Vec::new();
     // The last request has no authority.
-    while let Some(authority) = connection.accept().await.unwrap().unwrap().0.uri().authority() {
-        found.push(authority.to_string());
+    while let uri = connection.accept().await.unwrap().unwrap().0.uri()
+        && uri.authority().is_some()
+    {
+        found.push(uri.clone());
     }
     found
 }
@@ -71,15 +68,44 @@ proptest! {
         let indexed = frame(HEADERS, END_STREAM_AND_HEADERS, 3, &[0x82, 0x86, 0x84, 0xbe]);
         let last = frame(HEADERS, END_STREAM_AND_HEADERS, 5, &[0x82, 0x86, 0x84]);
         let found = accepted([PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[]), first, indexed, last].concat(), piece_bytes);
+        let found: Vec<_> = found.iter().map(|uri| uri.authority().unwrap().to_string()).collect();
         prop_assert_eq!(found.iter().map(String::len).collect::<Vec<_>>(), [authority.len(); 2]);
         prop_assert_eq!(found[0] == authority, authority.parse::<http::uri::Authority>().is_ok());
     }
 
     #[test]
+    fn any_target_that_a_proxy_forwards_is_served(
+        query in vec(any::<u8>(), 0..200),
+        padding in prop_oneof![4 => 0..10_usize, 1 => 16_000..40_000_usize],
+        [is_huffman, spells_name] in any::<[bool; 2]>(),
+        (first_bytes, piece_bytes) in (0..100_usize, 50..3000_usize),
+    ) {
+        let path = format!("/v1/authorize/{}", "x".repeat(padding));
+        let target = [path.as_bytes(), b"<?", &query].concat();
+        // 0x44 adds a table entry for `:path`, unless it is too large.
+        let name = if spells_name { [vec![0x40], literal(":path", is_huffman)].concat() } else { vec![0x44] };
+        let authority = [vec![0x01], literal("a|b", is_huffman)].concat();
+        let block = [&[0x82, 0x86], &*name, &literal(target, is_huffman), &authority].concat();
+        let (first, rest) = block.split_at(first_bytes.min(block.len() - 1));
+        let mut sent = [PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[]), frame(HEADERS, 0x01, 1, first)].concat();
+        let mut pieces = rest.chunks(header_frames::PAYLOAD_BYTES_MAX).peekable();
+        while let Some(piece) = pieces.next() {
+            sent.extend(frame(header_frames::CONTINUATION, if pieces.peek().is_none() { 0x04 } else { 0 }, 1, piece));
+        }
+        let is_indexed = padding < 10;
+        if is_indexed {
+            sent.extend(frame(HEADERS, END_STREAM_AND_HEADERS, 3, &[&[0x82, 0x86, 0xbe], &*authority].concat()));
+        }
+        sent.extend(frame(HEADERS, END_STREAM_AND_HEADERS, 5, &[0x82, 0x86, 0x84]));
+        let found: Vec<_> = accepted(sent, piece_bytes).iter().map(|uri| uri.path().to_owned()).collect();
+        prop_assert_eq!(found, vec![path + "_"; 1 + usize::from(is_indexed)]);
+    }
+
+    #[test]
     fn no_header_block_causes_a_panic(blocks in vec(vec(prop_oneof![any::<u8>(), Just(0xff)], 0..12), 100), flags: u8) {
-        for mut block in blocks {
-            authority::repair(&mut [&[0x41, 0x80 | u8::try_from(block.len()).unwrap()], &*block].concat(), 0);
-            authority::repair(&mut block, flags);
+        for block in blocks {
+            pseudo_headers::repair(&[&[0x41, 0x80 | u8::try_from(block.len()).unwrap()], &*block].concat());
+            scan(&frame(HEADERS, flags, 1, &block), &mut 0);
         }
     }
 }

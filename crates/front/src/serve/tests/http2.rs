@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 
 /// A bare HTTP/2 connection, and how it ends.
-async fn connect(server: &Server) -> (SendRequest<Bytes>, JoinHandle<Result<(), h2::Error>>) {
+pub(super) async fn connect(server: &Server) -> (SendRequest<Bytes>, JoinHandle<Result<(), h2::Error>>) {
     let (requests, connection) = client::handshake(server.connect().await).await.unwrap();
     (requests, tokio::spawn(connection))
 }
@@ -17,7 +17,7 @@ fn get_livez() -> http::Request<()> {
     http::Request::get("http://a/livez").body(()).unwrap()
 }
 
-async fn livez(requests: &SendRequest<Bytes>) -> u16 {
+pub(super) async fn livez(requests: &SendRequest<Bytes>) -> u16 {
     let mut requests = requests.clone().ready().await.unwrap();
     requests.send_request(get_livez(), true).unwrap().0.await.unwrap().status().as_u16()
 }
