@@ -22,6 +22,9 @@ const SERIES_MAX: usize = 10_000;
 /// Bytes of a label value. A longer one is cut. Envoy Gateway's have a route's namespace and name twice.
 const LABEL_BYTES_MAX: usize = 1024;
 
+/// Bytes that a typical label set takes; a guess that saves growing the buffer for every hit.
+const LABELS_BYTES: usize = 256;
+
 const HIT_METRICS: [&str; 5] = ["total_hits", "within_limit", "near_limit", "over_limit", "shadow_mode"];
 const BUCKETS_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 const METHOD: &str = r#"grpc_method="ShouldRateLimit""#;
@@ -166,10 +169,12 @@ impl Counts {
 /// Levels past the second are dropped. The separators of statsd, and what would need escaping, become underscores.
 fn labels(domain: &str, path: &[String]) -> String {
     let safe = |c: char| if c.is_control() || ".:|\"\\".contains(c) { '_' } else { c };
-    let mut labels = format!("domain=\"{domain}\"");
-    for (name, value) in ["key1", "key2"].iter().zip(path) {
-        let value = &value[..value.floor_char_boundary(LABEL_BYTES_MAX)];
-        let _ = write!(labels, ",{name}=\"{}\"", value.chars().map(safe).collect::<String>());
+    let values = path.iter().map(|value| &value[..value.floor_char_boundary(LABEL_BYTES_MAX)]);
+    let mut labels = String::with_capacity(LABELS_BYTES);
+    labels.extend(["domain=\"", domain, "\""]);
+    for (start, value) in [",key1=\"", ",key2=\""].into_iter().zip(values) {
+        labels.push_str(start);
+        labels.extend(value.chars().map(safe).chain(['"']));
     }
     labels
 }
