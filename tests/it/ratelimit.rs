@@ -21,8 +21,12 @@ use leasehold_tests::files::rename_over;
 use leasehold_tests::{
     Deadline, Http, Process, Reply, TestCluster, TestEdge, TestNode, Upstream, localhost_port, require,
 };
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
 
 const CONFIG: &str = include_str!("ratelimit/config.yaml");
 const NATIVE: &str = "domain: api\nlimits: [{ name: a, limit: 1/s }]\n";
@@ -262,6 +266,37 @@ async fn a_process_that_awaits_its_first_rules_is_healthy_but_not_ready() {
     {
         assert_eq!(Http::new(service.http).get(path).await.status, status, "{path}");
     }
+}
+
+#[tokio::test]
+async fn a_process_that_must_have_rules_is_unhealthy_without_them_over_http_and_grpc() {
+    let variables = [("HEALTHY_WITH_AT_LEAST_ONE_CONFIG_LOADED", "true")];
+    for (files, http, grpc) in
+        [(&[][..], 500, ServingStatus::NotServing), (&[CONFIG][..], 200, ServingStatus::Serving)]
+    {
+        let service = Service::start(files, &variables);
+        assert_eq!(Http::new(service.http).get("/healthcheck").await.status, http);
+        let mut client = HealthClient::new(crate::clients::channel(service.grpc).await);
+        for (name, expected) in [("ratelimit", grpc), ("", ServingStatus::Serving)] {
+            let request = || HealthCheckRequest { service: name.to_owned() };
+            assert_eq!(client.check(request()).await.unwrap().into_inner().status(), expected, "{name:?}");
+            let mut changes = client.watch(request()).await.unwrap().into_inner();
+            assert_eq!(changes.message().await.unwrap().unwrap().status(), expected, "{name:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_health_watcher_learns_of_a_stop_and_does_not_delay_it() {
+    let mut service = Service::start(&[CONFIG], &[]);
+    let mut client = HealthClient::new(crate::clients::channel(service.grpc).await);
+    let mut changes = client.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+    assert_eq!(changes.message().await.unwrap().unwrap().status(), ServingStatus::Serving);
+    service.process.signal(Signal::TERM);
+    assert_eq!(changes.message().await.unwrap().unwrap().status(), ServingStatus::NotServing);
+    assert!(changes.message().await.unwrap().is_none());
+    let stopped = tokio::task::spawn_blocking(move || service.process.wait(STARTED_WITHIN));
+    assert!(stopped.await.unwrap().success());
 }
 
 #[tokio::test]

@@ -11,12 +11,12 @@ use std::time::Duration;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_server;
 use tokio::time::{Interval, MissedTickBehavior};
 use tokio_stream::Stream;
-use tonic::{Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use crate::{Decider, Readiness};
+use crate::{Decider, Readiness, emulation};
 
 pub(super) const WATCH_PERIOD: Duration = Duration::from_millis(250);
 /// Bytes of a health request: the name of a service. Longer: refused by the decoder.
@@ -39,13 +39,32 @@ pub fn health_server<D: Decider>(
 }
 
 impl<D: Decider> HealthService<D> {
-    fn check_service(&self, service: &str) -> Result<(), Status> {
+    fn probe(&self, request: Request<HealthCheckRequest>) -> Result<Probe<D>, Status> {
+        let (_, extensions, HealthCheckRequest { service }) = request.into_parts();
         // The name under which envoyproxy/ratelimit reports its health.
-        let service = if service == "ratelimit" { rate_limit_service_server::SERVICE_NAME } else { service };
+        let service = if service == "ratelimit" { rate_limit_service_server::SERVICE_NAME } else { &service };
         if service.is_empty() || self.services.contains(&service) {
-            return Ok(());
+            return Ok(Probe {
+                decider: Arc::clone(&self.decider),
+                extensions,
+                names_service: !service.is_empty(),
+            });
         }
         Err(Status::not_found("service: no service of that name is offered here"))
+    }
+}
+
+/// Reads the readiness that one call has asked for.
+#[derive(Debug)]
+struct Probe<D> {
+    decider: Arc<D>,
+    extensions: Extensions,
+    names_service: bool,
+}
+
+impl<D: Decider> Probe<D> {
+    fn readiness(&self) -> Readiness {
+        emulation::readiness(&self.extensions, self.names_service).unwrap_or_else(|| self.decider.readiness())
     }
 }
 
@@ -55,29 +74,23 @@ impl<D: Decider> Health for HealthService<D> {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        self.check_service(&request.into_inner().service)?;
-        Ok(Response::new(response(serving(&self.decider.readiness()))))
+        Ok(Response::new(response(serving(&self.probe(request)?.readiness()))))
     }
 
     type WatchStream = Watch<D>;
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Watch<D>>, Status> {
-        self.check_service(&request.into_inner().service)?;
+        let probe = self.probe(request)?;
         let mut interval = tokio::time::interval(WATCH_PERIOD);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Ok(Response::new(Watch {
-            decider: Arc::clone(&self.decider),
-            interval,
-            last_sent: None,
-            is_finished: false,
-        }))
+        Ok(Response::new(Watch { probe, interval, last_sent: None, is_finished: false }))
     }
 }
 
 /// A stream of health changes.
 #[derive(Debug)]
 pub struct Watch<D> {
-    decider: Arc<D>,
+    probe: Probe<D>,
     interval: Interval,
     last_sent: Option<ServingStatus>,
     is_finished: bool,
@@ -95,7 +108,7 @@ impl<D: Decider> Stream for Watch<D> {
             if this.interval.poll_tick(cx).is_pending() {
                 return Poll::Pending;
             }
-            let readiness = this.decider.readiness();
+            let readiness = this.probe.readiness();
             let now = serving(&readiness);
             let last_sent = this.last_sent.replace(now);
             this.is_finished = readiness.is_draining();

@@ -4,6 +4,7 @@
 
 mod metrics;
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
@@ -20,7 +21,7 @@ use tokio::time::Instant;
 use self::metrics::Metrics;
 use crate::http::HttpConfig;
 use crate::serve::DynHandler;
-use crate::{CheckError, ClientHandler, Decider, Handler, RequestBody, ResponseBody, RulesStatus};
+use crate::{CheckError, ClientHandler, Decider, Handler, Readiness, RequestBody, ResponseBody, RulesStatus};
 
 const RLS_PATH: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
 const OTHER_PATHS: [&str; 4] =
@@ -50,11 +51,16 @@ struct Shared {
     near_limit_ratio: f32,
     /// Counted only once there is a page that shows them.
     metrics: OnceLock<Metrics>,
+    is_draining: AtomicBool,
 }
 
 impl Shared {
     fn start_metrics(&self) -> &Metrics {
         self.metrics.get_or_init(|| Metrics::new(self.near_limit_ratio))
+    }
+
+    fn lacks_required_rules(&self) -> bool {
+        self.options.healthy_only_with_rules && (self.backend.rules)().domains.is_empty()
     }
 }
 
@@ -84,7 +90,8 @@ impl Backend {
     #[must_use]
     pub fn emulate(self, options: ResponseOptions, near_limit_ratio: f32) -> Emulation {
         let (handler, metrics) = ((self.handler)(), OnceLock::new());
-        Emulation { handler, shared: Arc::new(Shared { backend: self, options, near_limit_ratio, metrics }) }
+        let shared = Shared { backend: self, options, near_limit_ratio, metrics, is_draining: false.into() };
+        Emulation { handler, shared: Arc::new(shared) }
     }
 }
 
@@ -101,6 +108,11 @@ impl std::fmt::Debug for Emulation {
 }
 
 impl Emulation {
+    /// Reports the process as draining, which ends health watches. Its listeners close before its backend drains.
+    pub fn start_draining(&self) {
+        self.shared.is_draining.store(true, Relaxed);
+    }
+
     /// Answers on the Prometheus port, at `path`.
     #[must_use]
     pub fn prometheus(&self, path: String) -> impl Handler + use<> {
@@ -147,15 +159,25 @@ impl Handler for Emulation {
 impl Emulation {
     /// Gateways use it as the liveness probe, so it does not depend on a quorum: a restart would not bring one back.
     fn healthcheck(&self) -> Result<&'static str, StatusCode> {
-        let Shared { options, backend, .. } = &*self.shared;
-        let lacks_rules = options.healthy_only_with_rules && (backend.rules)().domains.is_empty();
-        if lacks_rules { Err(StatusCode::INTERNAL_SERVER_ERROR) } else { Ok("OK") }
+        if self.shared.lacks_required_rules() { Err(StatusCode::INTERNAL_SERVER_ERROR) } else { Ok("OK") }
     }
 }
 
 /// The settings of the call's listener, if it is an emulated one.
 pub(crate) fn options(extensions: &Extensions) -> Option<&ResponseOptions> {
     extensions.get::<Arc<Shared>>().map(|shared| &shared.options)
+}
+
+/// The readiness that an emulated listener reports over gRPC in place of its backend's. As in envoyproxy/ratelimit, only a named
+/// service needs rules.
+pub(crate) fn readiness(extensions: &Extensions, names_service: bool) -> Option<Readiness> {
+    let shared = extensions.get::<Arc<Shared>>()?;
+    let reason = match shared.is_draining.load(Relaxed) {
+        true => Readiness::DRAINING,
+        false if names_service && shared.lacks_required_rules() => "there are no rules",
+        false => return None,
+    };
+    Some(Readiness::NotReady(reason.to_owned()))
 }
 
 fn log_descriptors(message: &RateLimitRequest, answer: &Answer) {
