@@ -19,7 +19,7 @@ paths:
         another shard too can therefore get a shaper's turns out of order; `shard_with` prevents that. A body above
         64 KiB gets 413. Long values and bytes that are not UTF-8 are counted as they are, under the same key on every API.
         `traceparent` and `x-request-id` link a request to traces and logs, and `x-leasehold-degraded` marks an answer from a
-        failure mode. If the server is not ready, as when it is cut off from its cluster, such an answer to a single check, reservation,
+        failure mode. If the server is not ready, or is a sidecar that reaches no node, such an answer to a single check, reservation,
         report or refund also has `leasehold-not-ready`: send the next calls to another server.
       parameters:
         - { $ref: "#/components/parameters/Timeout" }

@@ -129,6 +129,7 @@ async fn failure_modes_apply_until_the_node_returns() {
     assert_eq!(status().await["ready"], true, "a disconnected sidecar must stay ready");
     let open = kind(&edge, "open", "new").await;
     assert_eq!((open.status.as_u16(), &open.json()["degraded"]), (200, &json!(true)));
+    assert_eq!(open.header("leasehold-not-ready"), Some("true"));
     let closed = kind(&edge, "closed", "new").await;
     assert_eq!(closed.status, 503, "{}", closed.text());
     // The fallback share starts empty, and has been refilling since the slot was assigned.

@@ -108,6 +108,11 @@ pub trait Decider: Send + Sync + 'static {
 
     /// Whether the process is ready for traffic.
     fn readiness(&self) -> Readiness;
+
+    /// Whether it is a sidecar or client that reaches no node. It stays ready, and answers by the rules' failure modes.
+    fn is_disconnected(&self) -> bool {
+        false
+    }
 }
 
 fn only_plain_checks_error() -> CheckError {

@@ -101,4 +101,8 @@ impl<T: Delegate> Decider for T {
     fn readiness(&self) -> Readiness {
         self.decider().readiness()
     }
+
+    fn is_disconnected(&self) -> bool {
+        self.decider().is_disconnected()
+    }
 }

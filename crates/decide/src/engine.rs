@@ -209,6 +209,10 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
     fn readiness(&self) -> Readiness {
         self.host.readiness().with_health(self.authority.health())
     }
+
+    fn is_disconnected(&self) -> bool {
+        self.authority.is_disconnected()
+    }
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {

@@ -100,6 +100,7 @@ erase! {
         fn spawn_settlement(attempt: SettlementAttempt) -> ();
         fn request_id(domain: &str, text: &str) -> RequestId;
         fn readiness() -> Readiness;
+        fn is_disconnected() -> bool;
     }
     {
         async fn check<'a>(request: &'a Request<'a>, budget: Option<Duration>) -> Result<Answer, CheckError>;

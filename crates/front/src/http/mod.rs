@@ -7,7 +7,7 @@
 //! | over, and no wait helps | 429 | those, no `Retry-After` | problem with `"retryable": false` |
 //! | owner unavailable, fail open | 200 | `x-leasehold-degraded: true` | the decision |
 //! | owner unavailable, fail closed | 503 | that, `Retry-After` | problem with the decision |
-//! | either, at a server that is not ready | the same | also `leasehold-not-ready: true` | the same |
+//! | either, at a server that is not ready or reaches no node | the same | also `leasehold-not-ready: true` | the same |
 //! | unauthenticated or unauthorized | 401, 403 | `WWW-Authenticate` with 401 | problem |
 //! | bad request | 400, 404, 405, 408, 413, 415, 422 | | problem; 400 names the field |
 //!
