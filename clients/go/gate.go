@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 )
 
 // Options configure middleware. The zero value is valid.
@@ -136,7 +137,8 @@ func (g *Gate) Finish(a *Admission) {
 }
 
 var (
-	port      = regexp.MustCompile(`\.?(:\d*)?$`)
+	// Without the port, even a malformed one. ServeMux also drops the brackets around a name.
+	host      = regexp.MustCompile(`^(?:\[([^:\]]*)\]|(\[[^\]]*\]?|[^:]*))(?s:.*)`)
 	wildcards = strings.NewReplacer("{$}", "", "...}", "}")
 	// PathEscape escapes these, and the other languages' packages do not.
 	delimiters = strings.NewReplacer("%21", "!", "%27", "'", "%28", "(", "%29", ")", "%2A", "*", "%2C", ",", "%3B", ";")
@@ -144,21 +146,33 @@ var (
 
 func (g *Gate) attributes(r *http.Request) Attributes {
 	attributes := Attributes{
-		"method":  r.Method,
+		"method":  strings.ToUpper(r.Method),
 		"path":    canonicalPath(r.URL),
 		"route":   route(g.options.Mux, r),
-		"host":    strings.ToLower(port.ReplaceAllString(r.Host, "")),
+		"host":    strings.ToLower(strings.TrimSuffix(host.ReplaceAllString(r.Host, "$1$2"), ".")),
 		"ip":      g.addresses.resolve(r),
-		"api_key": r.Header.Get("X-Api-Key"),
+		"api_key": asText(r.Header.Get("X-Api-Key")),
 	}
 	// ServeMux answers HEAD with the GET handler.
-	if r.Method == http.MethodHead {
+	if attributes["method"] == http.MethodHead {
 		attributes["method"] = http.MethodGet
 	}
 	if g.options.Attributes != nil {
 		maps.Copy(attributes, g.options.Attributes(r))
 	}
 	return attributes
+}
+
+// asText reads a header's bytes as UTF-8, or else as Latin-1. JSON would give all invalid bytes one spelling.
+func asText(header string) string {
+	if utf8.ValidString(header) {
+		return header
+	}
+	var text strings.Builder
+	for _, character := range []byte(header) {
+		text.WriteRune(rune(character))
+	}
+	return text.String()
 }
 
 // canonicalPath escapes each segment in one way, because ServeMux matches segments after decoding them.

@@ -3,6 +3,7 @@
 package leasehold
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -117,7 +118,12 @@ func (c call) about(domain string, attributes Attributes) call {
 }
 
 func (c call) encode() ([]byte, error) {
-	body, err := json.Marshal(c)
+	var buffer bytes.Buffer
+	encoder := json.NewEncoder(&buffer)
+	// Otherwise each & and < takes six bytes.
+	encoder.SetEscapeHTML(false)
+	err := encoder.Encode(c)
+	body := buffer.Bytes()
 	if len(body) > bodyBytesMax {
 		detail := fmt.Sprintf("attributes: the call has %d bytes; send at most %d", len(body), bodyBytesMax)
 		return nil, &RejectedError{http.StatusRequestEntityTooLarge, detail}

@@ -69,6 +69,8 @@ def fastapi_app(limiters: list[Fields]) -> Any:
     app.mount("/admin", admin)
     app.get("/items")(handle)
     app.get("/users/{id:str}")(handle)
+    app.get("/docs/{rest:path}")(handle)
+    app.mount("/legacy", fastapi.Response("handled"))
     for options in reversed(limiters):
         app.add_middleware(asgi.RateLimitMiddleware, **options)
     return app
@@ -84,7 +86,7 @@ def flask_app(limiters: list[Fields]) -> Any:
     api.post("/login")(handle)
     app.register_blueprint(api, url_prefix="/api/v1")
     app.post("/admin/login")(handle)
-    for rule in ("/items", "/users/<string:id>", "/myOrgs/<org>/apiKeys"):
+    for rule in ("/items", "/users/<string:id>", "/myOrgs/<org>/apiKeys", "/docs/<path:rest>", "/legacy/<path:rest>"):
         app.get(rule)(handle)
     for options in limiters:
         rate_limit(app, **options)
@@ -109,6 +111,8 @@ urlpatterns = [
     path("admin/login", view),
     path("items", view),
     path("users/<str:id>", view),
+    path("docs/<path:rest>", view),
+    re_path(r"^legacy/", view),
 ]
 
 

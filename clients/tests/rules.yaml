@@ -12,6 +12,9 @@ limits:
   - { name: keys, when: { route: '/myOrgs/{org}/apiKeys' }, per: [user], limit: 1/hour }
   - { name: org, when: { path: '/orgs/{org}/keys' }, per: [user, org], limit: 1/hour }
   - { name: files, when: { path: '/drives/{drive}/files/*' }, per: [user, drive], limit: 1/hour }
+  - { name: index, when: { path: [/docs/a/, /legacy/login/] }, per: [user, path], limit: 1/hour }
+  - { name: page, when: { path: [/docs/b, /legacy/b] }, per: [user, path], limit: 1/hour }
+  - { name: docs, when: { path: '/docs/*', host: docs.example }, per: [user], limit: 1/hour }
 ---
 domain: buckets
 limits:

@@ -121,6 +121,28 @@ def test_no_spelling_of_a_path_reaches_a_limited_handler(app: Subject) -> None:
     assert [app.request(f"GET /users/{name}").status for name in ("Bo", "bo")] == [200, 200]
 
 
+@pytest.mark.parametrize("app", HTTP, indirect=True)
+def test_a_wildcard_keeps_its_trailing_slash(app: Subject) -> None:
+    app.connect("routes").serve()
+    for path in ("/docs/a/", "/legacy/login/", "/docs/b", "/legacy/b"):
+        assert [app.request(f"GET {path}").status for _ in range(2)] == [200, 429], path
+    assert app.request("GET /docs/c", host="docs.example").status == 200
+    for path in ("/docs/", "/docs//"):
+        assert 300 <= app.request(f"GET {path}", host="docs.example").status < 500, path
+
+
+@pytest.mark.parametrize("app", HTTP, indirect=True)
+def test_odd_hosts_and_keys_are_sent_as_the_server_would_read_them(app: Subject, relay: Relay) -> None:
+    app.connect(addresses=[relay.address]).serve()
+    for sent, host in {"A.example.:x": "a.example", "a.example:80:80": "a.example", "[::1]:80": "[::1]"}.items():
+        assert app.request(x_cost=0, host=sent).status == 200
+        assert relay.calls[-1].attributes["host"] == host
+    # The harness sends each character as one byte.
+    for sent, key in {"cl\xc3\xa9": "cl\xe9", "a\xe8": "a\xe8", "<" * 12_000: "<" * 12_000}.items():
+        assert app.request(x_cost=0, x_api_key=sent).status == 200
+        assert relay.calls[-1].attributes["api_key"] == key
+
+
 @pytest.mark.parametrize("app", ["flask", "wsgi"], indirect=True)
 def test_a_path_without_its_first_slash_is_limited(app: Subject) -> None:
     app.connect("routes").serve()

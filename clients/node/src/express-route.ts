@@ -5,7 +5,7 @@ import { unescape as percentDecode } from "node:querystring";
 import type { Request } from "express";
 import { foldCase, type Step } from "./express-case.js";
 import { innerLayers, type Layer, layersOf, type Match, match } from "./express-layer.js";
-import { respell, segmentsOf, withBraces } from "./path.js";
+import { respell, segmentsOf, withBraces, withSlashAsSent } from "./path.js";
 
 /** A route or middleware that matches the request. */
 interface Candidate {
@@ -43,8 +43,9 @@ export function pathAndRoute(request: Request): { path: string[]; route?: string
     .map((segment, index) => `/${/^\{\w+\}$/.test(withBraces(mount[index] ?? "")) ? segment : segment.toLowerCase()}`);
   const slash = exact && !chosen?.wildcard && path.endsWith("/") ? "/" : "";
   const counted = withLiterals(original(above.join("") + foldCase(withinApp, steps)), slash, route);
+  const asSent = chosen?.wildcard ? withSlashAsSent(counted, original(sent)) : [];
   // Rules match any of these values, and count by the first that matches.
-  return { path: [...new Set([counted, folded, path])], route };
+  return { path: [...new Set([counted, folded, path, ...asSent])], route };
 }
 
 /** The route, and the steps that describe the path. Without a specific route, those are the steps of all candidates. */

@@ -2,7 +2,7 @@
 
 import type { FastifyPluginAsync, FastifyRequest, onRequestHookHandler } from "fastify";
 import { Gate, headersToSet, type MiddlewareOptions } from "./middleware.js";
-import { respell, withBraces } from "./path.js";
+import { respell, withBraces, withSlashAsSent } from "./path.js";
 
 export interface PluginOptions extends MiddlewareOptions<FastifyRequest> {
   /** The default is `onRequest`. At `preHandler`, the body is parsed. */
@@ -37,11 +37,12 @@ export const rateLimit: FastifyPluginAsync<PluginOptions> = async (app, { hook =
 // Without this, Fastify would apply the hook only to routes inside the plugin.
 Object.assign(rateLimit, { [Symbol.for("skip-override")]: true });
 
-function pathAndRoute(request: FastifyRequest): { path: string; route?: string } {
+function pathAndRoute(request: FastifyRequest): { path: string | string[]; route?: string } {
   const declared = request.routeOptions.url;
   const route = declared && withBraces(declared);
   const sent = declared && !/[:*]/.test(declared) ? declared : fillEmptyParameters(routedPath(request), declared);
-  return { path: respell(sent, route).path, route };
+  const { path } = respell(sent, route);
+  return { path: declared?.endsWith("*") ? withSlashAsSent(path, sent) : path, route };
 }
 
 function routedPath({ url, server }: FastifyRequest): string {

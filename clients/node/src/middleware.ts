@@ -1,5 +1,6 @@
 // What all middleware shares: a request's attributes, the response to a denial, and settling its reservation.
 
+import { isUtf8 } from "node:buffer";
 import { type IncomingMessage, type ServerResponse, STATUS_CODES } from "node:http";
 import type { Socket } from "node:net";
 import { AddressResolver } from "./address.js";
@@ -119,12 +120,9 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
       // Frameworks answer HEAD with the GET handler.
       method: method === "HEAD" ? "GET" : method,
       ...this.pathAndRoute(request),
-      host:
-        String(headers[":authority"] ?? headers.host ?? "")
-          .replace(/\.?(:\d*)?$/, "")
-          .toLowerCase() || null,
+      host: hostName(String(headers[":authority"] ?? headers.host ?? "")) || null,
       ip: this.#addresses.resolve(peer ?? "", String(headers[this.#addresses.header] ?? "")),
-      api_key: headers["x-api-key"] || null,
+      api_key: asText(String(headers["x-api-key"] ?? "")) || null,
     };
   }
 
@@ -153,6 +151,17 @@ export function headersToSet(
     if (!(isLooser && name.startsWith("x-ratelimit-"))) headers[name] = items ? `${items}, ${value}` : value;
   }
   return headers;
+}
+
+/** Drops the port even if it is malformed, as frameworks do. */
+function hostName(host: string): string {
+  return (/^\[[^\]]*\]?|^[^:]*/.exec(host)?.[0] ?? "").replace(/\.$/, "").toLowerCase();
+}
+
+/** Reads a header's bytes as UTF-8, or else as Latin-1, as Node does. Fastify's `inject` can pass any text. */
+function asText(header: string): string {
+  const bytes = Buffer.from(header, "latin1");
+  return isUtf8(bytes) && bytes.toString("latin1") === header ? bytes.toString() : header;
 }
 
 /** A reset or closed TCP connection has no peer address, and must not pass for a Unix socket. */

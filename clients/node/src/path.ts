@@ -28,3 +28,8 @@ export function respell(path: string, route = ""): { path: string; exact: boolea
   );
   return { path: encoded.join("") + ((route || path).endsWith("/") || sent.length === 0 ? "/" : ""), exact };
 }
+
+/** The values to send under a wildcard, which takes a trailing slash too. Its handler may or may not ignore that. */
+export function withSlashAsSent(path: string, sent: string): string[] {
+  return sent.endsWith("/") && !path.endsWith("/") ? [path, `${path}/`] : [path];
+}

@@ -199,6 +199,8 @@ async function serveExpress(command: Command): Promise<number> {
   app.use("/items", framework.Router().get("/", handler));
   app.use("/admin", framework().post("/login", handler));
   app.get("/users/:id", handler);
+  app.get(command.target === "express4" ? "/docs/*" : "/docs/*rest", handler);
+  app.use("/legacy", handler);
   app.get(["/logIn", "/signIn"], handler);
   app.get(command.target === "express4" ? "/myFiles/:name?" : "/myFiles{/:name}", handler);
   app.get("/reports/:name.json", handler);
@@ -223,6 +225,8 @@ async function serveFastify(command: Command): Promise<number> {
   app.register(async (group) => group.get("/apiKeys", handler), { prefix: "/myOrgs/:org" });
   app.register(async (group) => group.get("/", handler), { prefix: "/items" });
   app.post("/admin/login", handler);
+  app.get("/docs/*", handler);
+  app.get("/legacy/*", handler);
   app.get("/users/:id", handler);
   await app.listen({ port: 0, host: "127.0.0.1" });
   return (app.server.address() as AddressInfo).port;

@@ -283,6 +283,8 @@ func application(c command) http.Handler {
 	for _, pattern := range []string{"GET /myOrgs/{org}/apiKeys", "GET /items", "POST /admin/login", "GET /users/{id}"} {
 		mux.HandleFunc(pattern, handle)
 	}
+	mux.HandleFunc("GET /docs/{rest...}", handle)
+	mux.HandleFunc("GET /legacy/", handle)
 	if c.Unprotected {
 		return mux
 	}

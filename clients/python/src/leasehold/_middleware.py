@@ -47,6 +47,9 @@ class Incoming(NamedTuple):
     peer: str | None
     """None if the connection was reset before the server read its address."""
     header: Callable[[str], str | None]
+    """Each character is one byte."""
+    ends_in_wildcard: bool = False
+    """The route's last part takes the rest of the path, with its trailing slash."""
 
 
 @dataclass
@@ -159,7 +162,7 @@ class Gate(Generic[R]):
         method, route = incoming.method.upper(), incoming.route
         # Waitress accepts a path without its first slash, and Werkzeug routes it.
         path = "/" + incoming.path.removeprefix("/")
-        if route:
+        if route and not incoming.ends_in_wildcard:
             if not route.endswith("}"):
                 # Python's `$` also matches before a final newline.
                 path = path.rstrip("\n")
@@ -171,10 +174,24 @@ class Gate(Generic[R]):
             "method": "GET" if method == "HEAD" else method,
             "path": quote(path or "/", safe="/!$&'()*+,;=:@", errors="replace"),
             "route": route,
-            "host": re.sub(r"\.?(:\d*)?$", "", incoming.header("host") or "").lower() or None,
+            "host": _host_name(incoming.header("host") or "") or None,
             "ip": self._addresses.resolve(peer, incoming.header(self._addresses.header) or ""),
-            "api_key": incoming.header("x-api-key") or None,
+            "api_key": _as_text(incoming.header("x-api-key") or "") or None,
         }
+
+
+def _host_name(host: str) -> str:
+    """Drops the port even if it is malformed, as frameworks do."""
+    name = "".join(host.partition("]")[:2]) if host.startswith("[") else host.partition(":")[0]
+    return name.removesuffix(".").lower()
+
+
+def _as_text(header: str) -> str:
+    """Reads a header's bytes as UTF-8, or else as Latin-1."""
+    try:
+        return header.encode("latin-1").decode()
+    except UnicodeError:
+        return header
 
 
 def body_length(status: int, headers: Iterable[tuple[str | bytes, str | bytes]]) -> float:
@@ -184,6 +201,11 @@ def body_length(status: int, headers: Iterable[tuple[str | bytes, str | bytes]])
             with suppress(ValueError):
                 return int(value)
     return 0 if status in (204, 304) else math.inf
+
+
+def is_open_ended(pattern: str) -> bool:
+    """Whether a route's regular expression ends in `.*` or `.+`, or has no anchor at its end."""
+    return bool(re.search(r"\.[*+][?)]*(\$|\\[Zz])$", pattern)) or not pattern.endswith(("$", r"\Z", r"\z"))
 
 
 def with_braces(route: str) -> str:
