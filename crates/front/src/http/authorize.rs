@@ -238,6 +238,10 @@ fn single_header<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option
 /// The path of a request target: a path with a query, a whole URI, or the `*` of OPTIONS. Proxies pass bytes that no URI
 /// parser takes.
 fn path_of(target: &[u8]) -> Option<&[u8]> {
+    // nginx passes only the query of `http://host?query`.
+    if target.starts_with(b"?") {
+        return Some(b"/");
+    }
     let target = target.split(|byte| matches!(byte, b'?' | b'#')).next()?;
     if target.starts_with(b"/") || target == b"*" {
         return Some(target);

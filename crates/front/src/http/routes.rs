@@ -52,7 +52,8 @@ impl<D: Decider> JsonApi<D> {
 
     /// Tells a caller that got a failure mode's answer whether another server may do better.
     pub(super) fn with_readiness(&self, answer: &Answer, mut response: Response) -> Response {
-        if answer.degraded && (self.decider.is_disconnected() || self.decider.readiness() != Readiness::Ready) {
+        if answer.degraded && (self.decider.is_disconnected() || self.decider.readiness() != Readiness::Ready)
+        {
             response.headers_mut().insert(NOT_READY_HEADER, HeaderValue::from_static("true"));
         }
         response

@@ -191,7 +191,7 @@ async fn serve_http(
     let streams = StreamExecutor::default();
     match protocol {
         Protocol::Http1 => {
-            let io = TokioIo::new(Http1Stream { stream, activity });
+            let io = TokioIo::new(Http1Stream::new(stream, activity));
             let connection = pin!(http1(limits).serve_connection(io, service));
             let shutdown = http1::Connection::graceful_shutdown;
             streams.run(pin!(drive(connection, shutdown, activity, None, ending, limits))).await

@@ -5,7 +5,7 @@
 
 use http::uri::PathAndQuery;
 
-const PREFIX: &[u8] = b"/v1/authorize/";
+pub(super) const PREFIX: &[u8] = b"/v1/authorize/";
 
 pub(super) fn needs_repair(target: &[u8]) -> bool {
     target.starts_with(PREFIX) && (str::from_utf8(target).is_err() || PathAndQuery::try_from(target).is_err())

@@ -95,6 +95,7 @@ async fn traefik_and_caddy_headers_give_the_original_request() {
 #[tokio::test]
 async fn a_whole_uri_gives_its_path() {
     check(&[("x-forwarded-uri", "https://shop.example/x?y")], "path=/x method=GET ip=127.0.0.1").await;
+    check(&[("x-original-uri", "?y=/x")], "path=/ method=GET ip=127.0.0.1").await;
 }
 
 #[tokio::test]

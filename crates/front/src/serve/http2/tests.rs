@@ -53,7 +53,7 @@ async fn accepted(sent: Vec<u8>, piece_bytes: usize) -> Vec<http::Uri> {
 proptest! {
     #[test]
     fn any_authority_is_served_and_a_valid_one_is_unchanged(
-        authority in "[a-z.]{1,20}|[a-zA-Z0-9|%/:@ _.-]{1,170}",
+        authority in r"[a-z.]{1,20}|[a-zA-Z0-9|%/:@ _.-]{1,170}|[a%:@.\[\]é]{1,6}",
         [is_huffman, spells_name, is_padded] in any::<[bool; 3]>(),
         piece_bytes in 1..300_usize,
     ) {
@@ -108,6 +108,40 @@ proptest! {
             scan(&frame(HEADERS, flags, 1, &block), &mut 0);
         }
     }
+}
+
+/// A request with these fields after its method, scheme and path, and then the last one.
+fn requests(fields: &[u8]) -> Vec<u8> {
+    let request = |stream, fields: &[u8]| {
+        frame(HEADERS, END_STREAM_AND_HEADERS, stream, &[&[0x82, 0x86, 0x84], fields].concat())
+    };
+    [PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[]), request(1, fields), request(3, &[])].concat()
+}
+
+#[test]
+fn a_host_outlives_its_malformed_port() {
+    for port in [":1:2", ":80%", ":["] {
+        let found =
+            accepted(requests(&[vec![0x41], literal(format!("a.example{port}"), true)].concat()), 100);
+        assert_eq!(found[0].host(), Some("a.example"));
+    }
+    let found = accepted(requests(&[vec![0x41], literal("a|b.example", true)].concat()), 100);
+    assert_eq!(found[0].host(), Some("a_b.example"));
+}
+
+#[test]
+fn an_empty_authority_counts_as_none() {
+    for field in [
+        vec![0x81],
+        vec![0x01, 0],
+        vec![0x11, 0x80],
+        [vec![0], literal(":authority", true), vec![0]].concat(),
+    ] {
+        let block = [&[0x82], &*field, &[0x86, 0x84]].concat();
+        assert_eq!(pseudo_headers::repair(&block), Some(vec![0x82, 0x86, 0x84]));
+    }
+    // The same number as a table size, and an entry that the tables need.
+    assert_eq!(pseudo_headers::repair(&[0x21, 0x41, 0]), None);
 }
 
 #[test]

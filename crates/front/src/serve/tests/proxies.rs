@@ -37,6 +37,20 @@ async fn a_forwarded_target_is_served_with_any_bytes() {
 }
 
 #[tokio::test]
+async fn such_a_target_may_take_several_reads() {
+    let server = server().await;
+    let mut stream = server.connect().await;
+    let long = format!("GET /v1/authorize/a?\"{} HTTP/1.1\r\nhost: a\r\n\r\n", "x".repeat(15_000));
+    assert!(exchange(&mut stream, long.as_bytes()).await.ends_with("</v1/authorize/a>"));
+    stream.set_nodelay(true).unwrap();
+    for piece in [&b"GET /v1/authorize/b`"[..], b"?\"", b" "] {
+        stream.write_all(piece).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert!(exchange(&mut stream, b"HTTP/1.1\r\nhost: a\r\n\r\n").await.ends_with("</v1/authorize/b_>"));
+}
+
+#[tokio::test]
 async fn a_body_that_looks_like_such_a_request_is_not_changed() {
     let (server, body) = (server().await, "GET /v1/authorize/a` HTTP/1.1");
     let mut stream = server.connect().await;
