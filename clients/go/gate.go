@@ -183,7 +183,8 @@ func canonicalPath(u *url.URL) string {
 			segments[index] = delimiters.Replace(url.PathEscape(decoded))
 		}
 	}
-	return strings.Join(segments, "/")
+	// StripPrefix can leave a path without its first slash.
+	return "/" + strings.TrimPrefix(strings.Join(segments, "/"), "/")
 }
 
 // route is the pattern that will serve the request, without its method and host.

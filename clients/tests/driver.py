@@ -112,7 +112,7 @@ urlpatterns = [
     path("items", view),
     path("users/<str:id>", view),
     path("docs/<path:rest>", view),
-    re_path(r"^legacy/", view),
+    re_path(r"^legacy/(?P<rest>[\w/]+)$", view),
 ]
 
 

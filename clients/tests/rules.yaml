@@ -16,6 +16,10 @@ limits:
   - { name: page, when: { path: [/docs/b, /legacy/b] }, per: [user, path], limit: 1/hour }
   - { name: docs, when: { path: '/docs/*', host: docs.example }, per: [user], limit: 1/hour }
 ---
+domain: wildcards
+limits:
+  - { name: orgs, when: { route: '/myOrgs/*' }, per: [user], limit: 1/hour }
+---
 domain: buckets
 limits:
   - { name: bucket, when: { path: '/files/{bucket}/*' }, per: [user, bucket], limit: 1/hour }

@@ -131,6 +131,13 @@ def test_a_wildcard_keeps_its_trailing_slash(app: Subject) -> None:
         assert 300 <= app.request(f"GET {path}", host="docs.example").status < 500, path
 
 
+@pytest.mark.parametrize("app", [name for name in ROUTED if name != "net-http"], indirect=True)
+def test_no_ending_that_a_file_server_ignores_escapes_a_limit(app: Subject) -> None:
+    app.connect("routes").serve()
+    endings = ["", "/", "//", "/.", "/./", "/x/.."]
+    assert [app.request(f"GET /docs/b{ending}").status for ending in endings] == [200] + [429] * 5
+
+
 @pytest.mark.parametrize("app", HTTP, indirect=True)
 def test_odd_hosts_and_keys_are_sent_as_the_server_would_read_them(app: Subject, relay: Relay) -> None:
     app.connect(addresses=[relay.address]).serve()

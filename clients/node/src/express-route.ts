@@ -5,7 +5,7 @@ import { unescape as percentDecode } from "node:querystring";
 import type { Request } from "express";
 import { foldCase, type Step } from "./express-case.js";
 import { innerLayers, type Layer, layersOf, type Match, match } from "./express-layer.js";
-import { respell, segmentsOf, withBraces, withSlashAsSent } from "./path.js";
+import { respell, segmentsOf, spellingsUnderWildcard, withBraces } from "./path.js";
 
 /** A route or middleware that matches the request. */
 interface Candidate {
@@ -17,6 +17,8 @@ interface Candidate {
 interface Route {
   template: string;
   wildcard: boolean;
+  /** Whether it was declared with `all`, as middleware is. */
+  allMethods: boolean;
 }
 
 /** express-ws completes the handshake, and then routes the request with `/.websocket` after its path. */
@@ -43,9 +45,9 @@ export function pathAndRoute(request: Request): { path: string[]; route?: string
     .map((segment, index) => `/${/^\{\w+\}$/.test(withBraces(mount[index] ?? "")) ? segment : segment.toLowerCase()}`);
   const slash = exact && !chosen?.wildcard && path.endsWith("/") ? "/" : "";
   const counted = withLiterals(original(above.join("") + foldCase(withinApp, steps)), slash, route);
-  const asSent = chosen?.wildcard ? withSlashAsSent(counted, original(sent)) : [];
+  const first = exact && !chosen?.wildcard ? [counted] : spellingsUnderWildcard(counted, original(sent));
   // Rules match any of these values, and count by the first that matches.
-  return { path: [...new Set([counted, folded, path, ...asSent])], route };
+  return { path: [...new Set([...first, folded, path])], route };
 }
 
 /** The route, and the steps that describe the path. Without a specific route, those are the steps of all candidates. */
@@ -54,11 +56,18 @@ function choose(matching: Iterable<Candidate>): { chosen?: Route; steps: Step[] 
   const all = new Set<Step>();
   for (const { route, steps } of matching) {
     // A wildcard before a more specific route is middleware that passes the request on.
-    if (route && !route.wildcard) return { chosen: route, steps };
-    chosen ??= route;
+    if (route && !route.wildcard) {
+      if (chosen && !chosen.allMethods && countLiterals(chosen) > countLiterals(route)) break;
+      return { chosen: route, steps };
+    }
+    if (route && (!chosen || countLiterals(route) > countLiterals(chosen))) chosen = route;
     for (const step of steps) all.add(step);
   }
   return { chosen, steps: [...all] };
+}
+
+function countLiterals({ template }: Route): number {
+  return segmentsOf(template).filter((segment) => /^[\w.~-]{2,}$/.test(segment)).length;
 }
 
 /** Spells the segments in which no capital matters as the route does. */
@@ -90,7 +99,7 @@ function* candidates(
         typeof own === "string"
           ? { template: withBraces(prefix + (prefix && own === "/" ? "" : own)), wildcard: own.includes("*") }
           : { template: withBraces(prefix) + String(own), wildcard: true };
-      yield { steps, route };
+      yield { steps, route: { ...route, allMethods: Boolean(methods?._all || methods?.trace) } };
       continue;
     }
     yield { steps };

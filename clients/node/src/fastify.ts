@@ -2,7 +2,7 @@
 
 import type { FastifyPluginAsync, FastifyRequest, onRequestHookHandler } from "fastify";
 import { Gate, headersToSet, type MiddlewareOptions } from "./middleware.js";
-import { respell, withBraces, withSlashAsSent } from "./path.js";
+import { respell, spellingsUnderWildcard, withBraces } from "./path.js";
 
 export interface PluginOptions extends MiddlewareOptions<FastifyRequest> {
   /** The default is `onRequest`. At `preHandler`, the body is parsed. */
@@ -42,7 +42,7 @@ function pathAndRoute(request: FastifyRequest): { path: string | string[]; route
   const route = declared && withBraces(declared);
   const sent = declared && !/[:*]/.test(declared) ? declared : fillEmptyParameters(routedPath(request), declared);
   const { path } = respell(sent, route);
-  return { path: declared?.endsWith("*") ? withSlashAsSent(path, sent) : path, route };
+  return { path: declared?.endsWith("*") ? spellingsUnderWildcard(path, sent) : path, route };
 }
 
 function routedPath({ url, server }: FastifyRequest): string {

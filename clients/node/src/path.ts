@@ -1,5 +1,6 @@
 // Gives all paths that reach one route the same spelling.
 
+import { posix } from "node:path";
 import { unescape as percentDecode } from "node:querystring";
 
 /** Rewrites `:id`, `:id(\d+)` and `*rest` as `{id}` and `{rest}`. Optional parts are written as if present. */
@@ -29,7 +30,8 @@ export function respell(path: string, route = ""): { path: string; exact: boolea
   return { path: encoded.join("") + ((route || path).endsWith("/") || sent.length === 0 ? "/" : ""), exact };
 }
 
-/** The values to send under a wildcard, which takes a trailing slash too. Its handler may or may not ignore that. */
-export function withSlashAsSent(path: string, sent: string): string[] {
-  return sent.endsWith("/") && !path.endsWith("/") ? [path, `${path}/`] : [path];
+/** A wildcard takes the end of the path too. Some handlers tell `a/` from `a`, and file servers take even `a/.` for `a`. */
+export function spellingsUnderWildcard(path: string, sent: string): string[] {
+  const resolved = /\/\.\.?$/.test(path) ? [posix.normalize(path)] : [];
+  return [...resolved, path, ...(sent.endsWith("/") && !path.endsWith("/") ? [`${path}/`] : [])];
 }

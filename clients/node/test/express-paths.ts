@@ -100,6 +100,19 @@ for (const [version, framework] of [[5, express] as const, [4, require("express4
     });
   }
 
+  const wildcards: Record<string, (app: Express) => unknown> = {
+    "behind a wider wildcard": (app) => app.all(`/${rest}`, pass).get(`/myOrgs/${rest}`, handler),
+    "before a wider wildcard": (app) => app.get(`/myOrgs/${rest}`, handler).get(`/${rest}`, handler),
+    "before a route of parameters": (app) => app.get(`/myOrgs/${rest}`, handler).get("/:user/:repo", handler),
+  };
+  for (const [name, declare] of Object.entries(wildcards)) {
+    test(`Express ${version} sends the route of a wildcard ${name}`, async (t) => {
+      const app = framework().use(limiter("wildcards"));
+      declare(app);
+      await check(t, app, { "/myOrgs/a": 200, "/myOrgs/b": 429 });
+    });
+  }
+
   test(`Express ${version} tells a parameter from a literal within a segment`, async (t) => {
     const app = framework().use(limiter("paths")).get("/reports/:name.json", handler);
     app.use("/team-:team", framework.Router().get("/keys", handler));

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple, Self
 from uuid import UUID
 
-Attributes = Mapping[str, str | int | bool | bytes | UUID | None]
-"""What rules match and count by. An attribute whose value is None is absent."""
+Attributes = Mapping[str, str | int | bool | bytes | UUID | list[str] | None]
+"""What rules match and count by. An attribute whose value is None is absent, and a list gives it several values."""
 
 Limits = Mapping[str, str | int | Mapping[str, str | int] | None]
 """By the name of a rule with `caller_limit`: "10/s", {"limit": "10/s", "burst": 50}, slots, or None for its default."""
@@ -193,7 +193,14 @@ def encode(fields: Mapping[str, Any]) -> bytes:
     call = _present(fields)
     if "attributes" in call:
         # Older servers reject null, so it is sent only if there is nothing else.
-        call["attributes"] = _present(call["attributes"]) or call["attributes"]
+        attributes = call["attributes"] = _present(call["attributes"]) or call["attributes"]
+        # Only a list of pairs can repeat a name.
+        if any(isinstance(value, list) for value in attributes.values()):
+            call["attributes"] = [
+                (name, one)
+                for name, value in attributes.items()
+                for one in (value if isinstance(value, list) else [value])
+            ]
     if isinstance(call.get("limits"), Mapping):
         call["limits"] = _present(call["limits"])
     body = json.dumps(call, ensure_ascii=False, default=_plain).encode(errors="replace")

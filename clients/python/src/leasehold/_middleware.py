@@ -2,6 +2,7 @@
 
 import json
 import math
+import posixpath
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -48,8 +49,6 @@ class Incoming(NamedTuple):
     """None if the connection was reset before the server read its address."""
     header: Callable[[str], str | None]
     """Each character is one byte."""
-    ends_in_wildcard: bool = False
-    """The route's last part takes the rest of the path, with its trailing slash."""
 
 
 @dataclass
@@ -160,24 +159,32 @@ class Gate(Generic[R]):
 
     def _attributes(self, incoming: Incoming, peer: str) -> Attributes:
         method, route = incoming.method.upper(), incoming.route
-        # Waitress accepts a path without its first slash, and Werkzeug routes it.
-        path = "/" + incoming.path.removeprefix("/")
-        if route and not incoming.ends_in_wildcard:
-            if not route.endswith("}"):
-                # Python's `$` also matches before a final newline.
-                path = path.rstrip("\n")
-            path = path.rstrip("/") + ("/" if route.endswith("/") else "")
-            if path.lower() == route.lower():
-                path = route
+        paths = [quote(path, safe="/!$&'()*+,;=:@", errors="replace") for path in _spellings(incoming.path, route)]
         return {
             # Frameworks answer HEAD with the GET handler.
             "method": "GET" if method == "HEAD" else method,
-            "path": quote(path or "/", safe="/!$&'()*+,;=:@", errors="replace"),
+            "path": paths if len(paths) > 1 else paths[0],
             "route": route,
             "host": _host_name(incoming.header("host") or "") or None,
             "ip": self._addresses.resolve(peer, incoming.header(self._addresses.header) or ""),
             "api_key": _as_text(incoming.header("x-api-key") or "") or None,
         }
+
+
+def _spellings(sent: str, route: str | None) -> list[str]:
+    """Rules match any of these, and count by the first that matches."""
+    # Waitress accepts a path without its first slash, and Werkzeug routes it.
+    sent = "/" + sent.removeprefix("/")
+    if not route:
+        return [sent]
+    # Python's `$` also matches before a final newline.
+    path = sent if route.endswith("}") else sent.rstrip("\n")
+    path = path.rstrip("/") + ("/" if route.endswith("/") else "") or "/"
+    if path.lower() == route.lower():
+        return [route]
+    # A wildcard takes the end of the path too. Some handlers tell `a/` from `a`, and file servers take even `a/.` for `a`.
+    resolved = posixpath.normpath(path) if path.endswith(("/.", "/..")) else path
+    return list(dict.fromkeys([resolved, path, sent]))
 
 
 def _host_name(host: str) -> str:
@@ -201,11 +208,6 @@ def body_length(status: int, headers: Iterable[tuple[str | bytes, str | bytes]])
             with suppress(ValueError):
                 return int(value)
     return 0 if status in (204, 304) else math.inf
-
-
-def is_open_ended(pattern: str) -> bool:
-    """Whether a route's regular expression ends in `.*` or `.+`, or has no anchor at its end."""
-    return bool(re.search(r"\.[*+][?)]*(\$|\\[Zz])$", pattern)) or not pattern.endswith(("$", r"\Z", r"\z"))
 
 
 def with_braces(route: str) -> str:

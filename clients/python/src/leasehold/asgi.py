@@ -9,7 +9,7 @@ from typing import Any, Unpack
 
 from ._address import has_lost_peer
 from ._client import AsyncClient
-from ._middleware import Gate, Incoming, Options, body_length, is_open_ended
+from ._middleware import Gate, Incoming, Options, body_length
 from ._operations import Steps
 
 __all__ = ["RateLimitMiddleware", "Request"]
@@ -124,10 +124,10 @@ class RateLimitMiddleware:
         root = scope.get("app_root_path", scope.get("root_path", ""))
         path = scope["path"].removeprefix(root) if scope["path"].startswith(f"{root}/") else scope["path"]
         router = scope.get("router") or scope.get("app") or self.app
-        route, wildcard = _route(getattr(router, "routes", ()), {**scope, "root_path": root})
+        route = _route(getattr(router, "routes", ()), {**scope, "root_path": root})
         request = Request(scope.get("method", "GET"), path, _Headers(lines), scope)
         peer = None if has_lost_peer(scope) else (scope.get("client") or ("",))[0]
-        return request, Incoming(request.method, path, route, peer, header, wildcard)
+        return request, Incoming(request.method, path, route, peer, header)
 
 
 class _Headers(Mapping[str, str]):
@@ -154,20 +154,19 @@ def _encode(headers: Iterable[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
     return [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
 
 
-def _route(routes: Any, scope: Scope) -> tuple[str | None, bool]:
-    """The route that Starlette's router will choose after the middleware, and whether it ends in a wildcard."""
+def _route(routes: Any, scope: Scope) -> str | None:
+    """The route that Starlette's router will choose. Middleware runs before it does."""
     # Newer versions of FastAPI keep included routers nested.
     flatten = getattr(sys.modules.get("fastapi.routing"), "iter_route_contexts", iter)
     for route in flatten(routes):
         if not hasattr(route, "matches"):
-            break
+            return None
         match, child = route.matches(scope)
         if match.name != "FULL":
             continue
         template: str = getattr(route, "path_format", None) or ""
         if mounted := getattr(route, "routes", None):
-            rest, wildcard = _route(mounted, {**scope, **child})
-            return rest and template.removesuffix("/{path}") + rest, wildcard
-        regex = getattr(route, "path_regex", None)
-        return template or None, bool(regex and is_open_ended(regex.pattern))
-    return None, False
+            rest = _route(mounted, {**scope, **child})
+            return rest and template.removesuffix("/{path}") + rest
+        return template or None
+    return None

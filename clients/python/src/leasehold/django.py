@@ -13,7 +13,7 @@ from django.urls import LocalePrefixPattern
 
 from ._address import has_lost_peer
 from ._client import Client
-from ._middleware import Admission, Gate, Incoming, is_open_ended, with_braces
+from ._middleware import Admission, Gate, Incoming, with_braces
 
 __all__ = ["RateLimitMiddleware"]
 
@@ -55,7 +55,7 @@ class RateLimitMiddleware:
         request.META[_ADMISSION] = None
         path, route = _path_and_route(request)
         peer = None if has_lost_peer(getattr(request, "scope", {})) else request.META.get("REMOTE_ADDR", "")
-        incoming = Incoming(request.method or "", path, route, peer, request.headers.get, _ends_in_wildcard(request))
+        incoming = Incoming(request.method or "", path, route, peer, request.headers.get)
         admission = request.META[_ADMISSION] = self._client._run(self._gate.admit(request, incoming))
         if admission.refusal:
             return HttpResponse(admission.refusal, status=admission.status, headers=dict(admission.headers))
@@ -88,11 +88,6 @@ class RateLimitMiddleware:
 
     def _finish(self, admission: Admission) -> None:
         self._client._run(self._gate.finish(admission))
-
-
-def _ends_in_wildcard(request: HttpRequest) -> bool:
-    tried = request.resolver_match and request.resolver_match.tried
-    return bool(tried and is_open_ended(tried[-1][-1].pattern.regex.pattern))
 
 
 def _path_and_route(request: HttpRequest) -> tuple[str, str | None]:

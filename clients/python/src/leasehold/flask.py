@@ -1,6 +1,5 @@
 """Rate limits for a Flask application or blueprint."""
 
-import re
 from collections.abc import Iterable
 from functools import partial
 from typing import Any, Unpack
@@ -37,9 +36,7 @@ def rate_limit(app: Flask | Blueprint, client: Client, **options: Unpack[Options
     @app.before_request
     def check() -> Response | None:
         route = with_braces(request.url_rule.rule) if request.url_rule else None
-        wildcard = bool(request.url_rule and re.search(r"<path:\w+>$", request.url_rule.rule))
-        peer = request.remote_addr or ""
-        incoming = Incoming(request.method, request.path, route, peer, request.headers.get, wildcard)
+        incoming = Incoming(request.method, request.path, route, request.remote_addr or "", request.headers.get)
         admission = client._run(gate.admit(request, incoming))
         if admission.refusal:
             return Response(admission.refusal, admission.status, admission.headers)
