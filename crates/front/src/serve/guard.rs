@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
-use http::header::{CONNECTION, CONTENT_TYPE};
+use http::header::{CONNECTION, CONTENT_TYPE, EXPECT};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body_util::Either;
 use hyper::body::Incoming;
@@ -69,6 +69,8 @@ impl Middleware {
         let span = traced::span(request.uri().path(), request.headers());
         let is_grpc = grpc::is_service(request.uri().path());
         let (version, is_head) = (request.version(), request.method() == Method::HEAD);
+        // Reading such a body would make hyper ask the client for it.
+        let awaits_continue = version < Version::HTTP_2 && request.headers().contains_key(EXPECT);
         let (mut response, unread) = match self.admit(&mut request, is_grpc, peer, certificate) {
             ControlFlow::Break(refusal) => (refusal, Some(request.into_body())),
             ControlFlow::Continue(permit) => {
@@ -87,7 +89,7 @@ impl Middleware {
             }
         };
         if let Some(body) = unread
-            && !Box::pin(body::discard(body, version)).await
+            && (awaits_continue || !Box::pin(body::discard(body, version)).await)
         {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
+use http::Method;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::activity::Activity;
@@ -38,7 +39,11 @@ fn ends_word(byte: &u8) -> bool {
 /// Returns `false` if `bytes` end within a target that may need a repair.
 fn repair_request_line(bytes: &mut [u8]) -> bool {
     let mut words = bytes.splitn_mut(3, ends_word);
-    let Some(target) = words.nth(1).filter(|target| target.starts_with(target::PREFIX)) else { return true };
+    let (Some(method), Some(target)) = (words.next(), words.next()) else { return true };
+    // A read can also start within the headers.
+    if !target.starts_with(target::PREFIX) || Method::from_bytes(method).is_err() {
+        return true;
+    }
     let has_ended = words.next().is_some();
     if has_ended && target::needs_repair(target) {
         target::repair(target);

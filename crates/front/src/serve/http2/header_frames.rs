@@ -46,7 +46,7 @@ pub(super) fn inspect(bytes: &[u8], first: &Frame) -> Inspected {
             break;
         }
         if frame.flags & END_HEADERS != 0 {
-            let Some(block) = pseudo_headers::repair(&block) else { break };
+            let Some(block) = pseudo_headers::repair(&block).filter(|block| !block.is_empty()) else { break };
             return Inspected::Repaired { bytes: bytes.len() - rest.len(), frames: frames(first, &block) };
         }
     }

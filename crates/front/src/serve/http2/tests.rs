@@ -140,6 +140,9 @@ fn an_empty_authority_counts_as_none() {
         let block = [&[0x82], &*field, &[0x86, 0x84]].concat();
         assert_eq!(pseudo_headers::repair(&block), Some(vec![0x82, 0x86, 0x84]));
     }
+    // A request needs a frame to be reset.
+    let only = frame(HEADERS, END_STREAM_AND_HEADERS, 1, &[0x81]);
+    assert_eq!(scan(&only, &mut 0).0, only.len());
     // The same number as a table size, and an entry that the tables need.
     assert_eq!(pseudo_headers::repair(&[0x21, 0x41, 0]), None);
 }

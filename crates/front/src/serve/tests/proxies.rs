@@ -4,10 +4,14 @@ use axum::routing::any;
 
 use super::*;
 
-/// Answers `<path>` without reading the body, and echoes the body of `/echo`.
+/// Answers `<path>` without reading the body, and echoes the body of `/echo` and the header of `/key`.
 async fn server() -> Server {
     let router = axum::Router::new()
         .route("/echo", any(async |body: String| format!("<{body}>")))
+        .route(
+            "/key",
+            any(async |headers: http::HeaderMap| format!("<{}>", headers["key"].to_str().unwrap())),
+        )
         .fallback(async |uri: http::Uri| format!("<{}>", uri.path()));
     Server::with_handler(router, ServerLimits::default()).await
 }
@@ -61,6 +65,15 @@ async fn a_body_that_looks_like_such_a_request_is_not_changed() {
 }
 
 #[tokio::test]
+async fn a_header_at_the_start_of_a_read_is_not_changed() {
+    let server = server().await;
+    let mut stream = server.connect().await;
+    stream.write_all(b"GET /key HTTP/1.1\r\nhost: a\r\n").await.unwrap();
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    assert!(exchange(&mut stream, b"key: /v1/authorize/a`\r\n\r\n").await.ends_with("</v1/authorize/a`>"));
+}
+
+#[tokio::test]
 async fn an_unread_body_leaves_the_connection_open_unless_the_response_says_otherwise() {
     let server = server().await;
     let mut stream = server.connect().await;
@@ -80,6 +93,14 @@ async fn a_body_that_is_announced_and_never_sent_does_not_swallow_the_next_reque
     let server = server().await;
     let response = exchange(&mut server.connect().await, post_head("/a", 100).as_bytes()).await;
     assert!(response.contains("connection: close"), "{response}");
+}
+
+#[tokio::test]
+async fn a_client_is_not_asked_for_a_body_that_no_handler_reads() {
+    let server = server().await;
+    let head = post_head("/a", 100).replace("host", "expect: 100-continue\r\nhost");
+    let response = exchange(&mut server.connect().await, head.as_bytes()).await;
+    assert!(response.starts_with("HTTP/1.1 200") && response.contains("connection: close"), "{response}");
 }
 
 #[tokio::test]
