@@ -1,4 +1,4 @@
-//! The Rust client's layer around an axum service whose responses stream.
+//! The Rust client's layer around an axum service: responses that stream, and a caller's limit.
 
 use std::io;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use leasehold_client::layer::{Attributes, RateLimitLayer};
-use leasehold_client::{Client, Config};
+use leasehold_client::{CallerLimit, Client, Config};
 use leasehold_tests::TestNode;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -57,5 +57,19 @@ async fn a_slot_is_held_until_the_body_ends_fails_or_is_dropped() {
             Ending::Dropped => drop(response),
         }
         wait_for_remaining(&node.http(), "a", 1).await;
+    }
+}
+
+#[tokio::test]
+async fn the_layer_sends_a_callers_limit() {
+    let node = TestNode::start("{ domain: api, limits: [{ name: plan, limit: 1/day, caller_limit: true }] }");
+    let mut config = Config::new("plans", [format!("http://{}", node.clients).parse().unwrap()]);
+    config.authority.patience = Duration::from_secs(30);
+    let layer = RateLimitLayer::new(Client::connect(config).await.unwrap(), "api", |_: &Request<Body>| {
+        Some(Attributes::new().with("user", "a").with_limit(CallerLimit::new("plan", "2/day", None)))
+    });
+    let service = TowerToHyperService::new(Router::<()>::new().route("/", get(async || ())).layer(layer));
+    for status in [200, 200, 429] {
+        assert_eq!(service.call(Request::new(Body::empty())).await.unwrap().status(), status);
     }
 }
