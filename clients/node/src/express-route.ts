@@ -66,6 +66,7 @@ function choose(matching: Iterable<Candidate>): { chosen?: Route; steps: Step[] 
   return { chosen, steps: [...all] };
 }
 
+/** A single letter is left out, because it can be the flag of a regular expression. */
 function countLiterals({ template }: Route): number {
   return segmentsOf(template).filter((segment) => /^[\w.~-]{2,}$/.test(segment)).length;
 }
@@ -99,6 +100,7 @@ function* candidates(
         typeof own === "string"
           ? { template: withBraces(prefix + (prefix && own === "/" ? "" : own)), wildcard: own.includes("*") }
           : { template: withBraces(prefix) + String(own), wildcard: true };
+      // `app.all` declares every method, and nobody else declares TRACE.
       yield { steps, route: { ...route, allMethods: Boolean(methods?._all || methods?.trace) } };
       continue;
     }
