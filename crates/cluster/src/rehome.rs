@@ -98,13 +98,6 @@ impl Rehomer {
         {
             return Ok(refused);
         }
-        // Until this node has applied that, it would refuse to send the copies.
-        let mut applied = self.context.control.clone();
-        let _ = tokio::time::timeout(
-            COMMAND_TIMEOUT,
-            applied.wait_for(|now| now.feature_level() >= FeatureLevels::SHARE_FORMATS),
-        )
-        .await;
         self.carry_over_at(level, &control, control.map(), raise(level)).await
     }
 

@@ -2,6 +2,7 @@
 
 pub mod await_recall;
 mod catch_up;
+mod control_commands;
 mod deliver;
 mod frames;
 mod group_clocks;
@@ -22,15 +23,15 @@ use std::sync::Arc;
 use leasehold_consensus::runner::Runner;
 use leasehold_consensus::transport::Transport;
 use leasehold_consensus::types::GroupId;
-use leasehold_control::{self as control, Control};
+use leasehold_control::Control;
 use leasehold_lease::recall::Notice;
-use leasehold_model::{Key, NodeId, RequestId, RulesVersion, ShardId, Stamp};
+use leasehold_model::{Key, NodeId, RequestId, ShardId, Stamp};
 use leasehold_observe::DurationsSnapshot;
 use leasehold_placement::Shards;
-use leasehold_router::{ControlReply, Counts, Group, Meters, RequestError};
+use leasehold_router::{Counts, Group, Meters, RequestError};
 use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::sync::{Notify, broadcast, mpsc, watch};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
@@ -159,38 +160,6 @@ impl Router {
         self.core.preview(limits, acquire, self.host().timer.time(deadline)).await
     }
 
-    /// Submits a command to the control group. An unknown outcome is retried, which is safe for every
-    /// command.
-    ///
-    /// # Errors
-    /// [`RequestError`] says whether the command may have been applied.
-    pub async fn command(
-        &self,
-        command: control::Command,
-        deadline: Instant,
-    ) -> Result<control::Reply, RequestError> {
-        match self.control_reply(command.clone(), deadline).await? {
-            ControlReply {
-                reply: control::Reply::Refused(control::Refusal::RulesConflict(version)),
-                repeated: true,
-            } => self.resolve_conflict(&command, version, deadline).await,
-            ControlReply {
-                reply: control::Reply::Refused(control::Refusal::NoSuchNode(_)),
-                repeated: true,
-            } if matches!(command, control::Command::Forget { .. }) => Ok(control::Reply::Done),
-            ControlReply { reply, .. } => Ok(reply),
-        }
-    }
-
-    /// As [`Self::command`], and says whether a refusal may be due to the command's own earlier attempt.
-    pub(crate) async fn control_reply(
-        &self,
-        command: control::Command,
-        deadline: Instant,
-    ) -> Result<ControlReply, RequestError> {
-        self.core.command(command, self.host().timer.time(deadline)).await
-    }
-
     /// Advances the clocks of the non-empty shards that this node leads, so that they evict expired state.
     /// Call it about once a second.
     pub fn tick(&self) {
@@ -279,29 +248,6 @@ impl Router {
 
     fn host(&self) -> &NodeHost {
         self.core.host()
-    }
-
-    /// A conditional rule change that was retried can conflict with its own first attempt. It counts as
-    /// successful if the active rules equal the proposed ones.
-    async fn resolve_conflict(
-        &self,
-        command: &control::Command,
-        version: RulesVersion,
-        deadline: Instant,
-    ) -> Result<control::Reply, RequestError> {
-        let conflict = Ok(control::Reply::Refused(control::Refusal::RulesConflict(version)));
-        let control::Command::Rules(change) = command else { return conflict };
-        let mut control = self.leaders().control.clone();
-        let caught_up = control.wait_for(|control| control.rules_version() >= version);
-        let Ok(Ok(control)) = timeout_at(deadline, caught_up).await else {
-            return Err(RequestError::Deadline);
-        };
-        let in_force = control.rules().get(&change.domain).map(|rules| &rules.text);
-        if in_force == change.text.as_ref() {
-            Ok(control::Reply::Rules(control.rules_version()))
-        } else {
-            conflict
-        }
     }
 }
 

@@ -43,9 +43,7 @@ async fn three_become_five_become_three_under_load() {
         bed.command(by_test(bed.id(id), NodeState::Leaving)).await;
     }
     let empty = |report: &Report| {
-        report.members.iter().all(|member| {
-            member.record.standing == NodeState::Active || (member.replicas == 0 && !member.votes)
-        })
+        report.members.iter().filter(|member| member.replicas == 0 && !member.votes).count() == 2
     };
     let three = bed.until("three hold all again", |report| settled(report) && empty(report)).await;
     assert!(imbalance(&three) <= 125, "{:?}", three.members);

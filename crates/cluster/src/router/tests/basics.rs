@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use leasehold_control::{Command as ControlCommand, Refusal as ControlRefusal, Reply as ControlReply};
+use leasehold_control::{
+    Command as ControlCommand, FeatureLevels, NodeRecord, Refusal as ControlRefusal, Reply as ControlReply,
+};
 use leasehold_limit::Algorithm;
 use leasehold_model::{Nanos, RequestId, RulesVersion};
+use leasehold_placement::NodeState;
 use leasehold_shard::{Bounds, Command, Reset};
 use leasehold_wire::peer::{ForwardedBatch, LeaderResponse};
 use tokio::task::JoinSet;
@@ -160,4 +163,52 @@ async fn a_retried_rule_change_that_conflicts_with_its_first_attempt_succeeds() 
     }
     let behind = nodes.router(1).resolve_conflict(&rules("a"), RulesVersion(2), Instant::now()).await;
     assert_eq!(behind, Err(RequestError::Deadline), "a replica that is behind cannot tell");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_has_applied_a_command_when_it_confirms_it() {
+    let nodes = TestCluster::with_shards(1).await;
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    for (node, asked) in (10..).map(NodeId).zip([1, 2, 3].repeat(3)) {
+        let (router, control) = (nodes.router(asked), nodes.control(asked));
+        let standing = || control.borrow().nodes().get(&node).map(|record| record.standing);
+        let register = ControlCommand::Register(record(node));
+        assert_eq!(router.command(register, deadline).await, Ok(ControlReply::Done));
+        until("the node is registered", || standing().is_some()).await;
+
+        let leave = ControlCommand::SetStanding { node, standing: NodeState::Leaving, by: "a test".into() };
+        assert_eq!(router.command(leave, deadline).await, Ok(ControlReply::Done));
+        assert_eq!(standing(), Some(NodeState::Leaving));
+
+        let forget = ControlCommand::Forget { node, by: "a test".into() };
+        assert_eq!(router.command(forget, deadline).await, Ok(ControlReply::Done));
+        assert_eq!(standing(), None);
+
+        let mut map = control.borrow().map().clone();
+        map.epoch.0 += 1;
+        let epoch = map.epoch;
+        assert_eq!(
+            router.command(ControlCommand::SetMap { map }, deadline).await,
+            Ok(ControlReply::Map(epoch))
+        );
+        assert_eq!(control.borrow().epoch(), epoch);
+        for id in 1..=3 {
+            until("all have the map", || nodes.control(id).borrow().epoch() == epoch).await;
+        }
+    }
+}
+
+fn record(id: NodeId) -> NodeRecord {
+    NodeRecord {
+        id,
+        name: format!("n{id}").into(),
+        peer_address: "".into(),
+        gossip_address: "".into(),
+        client_address: "".into(),
+        zone: "".into(),
+        region: "".into(),
+        weight: 100,
+        standing: NodeState::Active,
+        levels: FeatureLevels::SUPPORTED,
+    }
 }

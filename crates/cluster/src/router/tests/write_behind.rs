@@ -162,7 +162,7 @@ async fn a_leader_that_lost_its_shard_with_work_pending_commits_when_it_leads_ag
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn below_its_feature_level_every_check_commits_first() {
     let nodes = TestCluster::at_feature_level_one(1, Bounds::default(), |_, _| {}).await;
-    nodes.raise_level(control::FeatureLevels::WRITE_BEHIND - 1).await;
+    nodes.raise_level(leasehold_control::FeatureLevels::WRITE_BEHIND - 1).await;
     for router in nodes.routers().into_iter().cycle().take(30) {
         let batch = one_token_per_key(None, &limit(), &[key_on_shard(0, 1)]);
         assert!(acquire_within(&router, batch, Duration::from_secs(20)).await.unwrap().admitted);
