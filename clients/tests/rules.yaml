@@ -19,6 +19,7 @@ limits:
 domain: wildcards
 limits:
   - { name: orgs, when: { route: '/myOrgs/*' }, per: [user], limit: 1/hour }
+  - { name: short, when: { route: ['/a/*', '/@me/*'] }, per: [user], limit: 1/hour }
 ---
 domain: buckets
 limits:

@@ -16,6 +16,8 @@ interface Candidate {
 
 interface Route {
   template: string;
+  /** Its segments without a parameter or a pattern. A route with more is more specific. */
+  literals: number;
   wildcard: boolean;
   /** Whether it was declared with `all`, as middleware is. */
   allMethods: boolean;
@@ -57,18 +59,17 @@ function choose(matching: Iterable<Candidate>): { chosen?: Route; steps: Step[] 
   for (const { route, steps } of matching) {
     // A wildcard before a more specific route is middleware that passes the request on.
     if (route && !route.wildcard) {
-      if (chosen && !chosen.allMethods && countLiterals(chosen) > countLiterals(route)) break;
+      if (chosen && !chosen.allMethods && chosen.literals > route.literals) break;
       return { chosen: route, steps };
     }
-    if (route && (!chosen || countLiterals(route) > countLiterals(chosen))) chosen = route;
+    if (route && (!chosen || route.literals > chosen.literals)) chosen = route;
     for (const step of steps) all.add(step);
   }
   return { chosen, steps: [...all] };
 }
 
-/** A single letter is left out, because it can be the flag of a regular expression. */
-function countLiterals({ template }: Route): number {
-  return segmentsOf(template).filter((segment) => /^[\w.~-]{2,}$/.test(segment)).length;
+function countLiterals(template: string): number {
+  return segmentsOf(template).filter((segment) => !/[{*+?()[\]\\^$|]/.test(segment)).length;
 }
 
 /** Spells the segments in which no capital matters as the route does. */
@@ -100,8 +101,10 @@ function* candidates(
         typeof own === "string"
           ? { template: withBraces(prefix + (prefix && own === "/" ? "" : own)), wildcard: own.includes("*") }
           : { template: withBraces(prefix) + String(own), wildcard: true };
+      // A regular expression's flags look like a last segment.
+      const literals = countLiterals(own instanceof RegExp ? `${withBraces(prefix)}/${own.source}` : route.template);
       // `app.all` declares every method, and nobody else declares TRACE.
-      yield { steps, route: { ...route, allMethods: Boolean(methods?._all || methods?.trace) } };
+      yield { steps, route: { ...route, literals, allMethods: Boolean(methods?._all || methods?.trace) } };
       continue;
     }
     yield { steps };

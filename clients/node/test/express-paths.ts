@@ -113,6 +113,20 @@ for (const [version, framework] of [[5, express] as const, [4, require("express4
     });
   }
 
+  for (const literal of ["a", "@me"]) {
+    test(`Express ${version} ranks /${literal}/* above a wider wildcard`, async (t) => {
+      const app = framework().use(limiter("wildcards")).all(`/${rest}`, pass).get(`/${literal}/${rest}`, handler);
+      await check(t, app, { [`/${literal}/x`]: 200, [`/${literal}/y`]: 429 });
+    });
+  }
+
+  test(`Express ${version} takes no flags of a regular expression for a literal`, async (t) => {
+    for (const everything of [/.*/i, /.*/is]) {
+      const app = framework().use(limiter("wildcards")).all(everything, pass).get(`/myOrgs/${rest}`, handler);
+      await check(t, app, { "/myOrgs/a": 200, "/myOrgs/b": 429 });
+    }
+  });
+
   test(`Express ${version} tells a parameter from a literal within a segment`, async (t) => {
     const app = framework().use(limiter("paths")).get("/reports/:name.json", handler);
     app.use("/team-:team", framework.Router().get("/keys", handler));
