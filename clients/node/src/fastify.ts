@@ -1,8 +1,9 @@
 // A plugin for Fastify.
 
+import { unescape as percentDecode } from "node:querystring";
 import type { FastifyPluginAsync, FastifyRequest, onRequestHookHandler } from "fastify";
 import { Gate, headersToSet, type MiddlewareOptions } from "./middleware.js";
-import { respell, spellingsUnderWildcard, withBraces } from "./path.js";
+import { respell, segmentsOf, spellingsUnderWildcard, withBraces } from "./path.js";
 
 export interface PluginOptions extends MiddlewareOptions<FastifyRequest> {
   /** The default is `onRequest`. At `preHandler`, the body is parsed. */
@@ -41,7 +42,7 @@ function pathAndRoute(request: FastifyRequest): { path: string | string[]; route
   const declared = request.routeOptions.url;
   const route = declared && withBraces(declared);
   const sent = declared && !/[:*]/.test(declared) ? declared : fillEmptyParameters(routedPath(request), declared);
-  const { path } = respell(sent, route);
+  const { path } = respell(withDeclaredPrefixes(sent, route), route);
   return { path: declared?.endsWith("*") ? spellingsUnderWildcard(path, sent) : path, route };
 }
 
@@ -59,4 +60,17 @@ function fillEmptyParameters(path: string, declared = ""): string {
   const required = withBraces(declared.replace(/\/:[^/]*\?\/?$/, "")).split("/");
   const fill = (segment: string, index: number) => segment || (required[index]?.startsWith("{") ? "-" : "");
   return path.split("/").map(fill).join("/");
+}
+
+/** A router that ignores case also ignores it before a parameter or wildcard within a segment, as in `/pre*`. */
+function withDeclaredPrefixes(path: string, route = ""): string {
+  const prefixes = segmentsOf(route).map((segment) => /^[^{*]+(?=[{*])/.exec(segment)?.[0]);
+  let index = 0;
+  return path.replace(/[^/]+/g, (segment) => {
+    const prefix = prefixes[index++];
+    if (!prefix) return segment;
+    const text = percentDecode(segment);
+    if (text.slice(0, prefix.length).toLowerCase() !== prefix.toLowerCase()) return segment;
+    return encodeURIComponent((prefix + text.slice(prefix.length)).toWellFormed());
+  });
 }

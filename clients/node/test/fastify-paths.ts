@@ -8,9 +8,9 @@ import { Client } from "leasehold";
 import { rateLimit } from "leasehold/fastify";
 
 /** Each id may be requested once. */
-async function statuses(app: FastifyInstance, urls: string[]): Promise<number[]> {
+async function statuses(app: FastifyInstance, urls: string[], domain = "routes"): Promise<number[]> {
   const addresses = String(process.argv[2]);
-  const client = new Client({ addresses, domain: "routes", onUnavailable: "deny", timeoutMs: 60_000 });
+  const client = new Client({ addresses, domain, onUnavailable: "deny", timeoutMs: 60_000 });
   const user = randomUUID();
   await app.register(rateLimit, { client, attributes: () => ({ user }) });
   app.get("/users/:id", async () => "handled");
@@ -63,3 +63,15 @@ test("an optional parameter that is empty is absent", async () => {
   const app = fastify().get("/items/:id?", async () => "handled");
   assert.deepEqual(await statuses(app, ["/items", "/items/"]), [200, 429]);
 });
+
+for (const [route, first, same, other] of [
+  ["/pre*", "/pre/x", ["/PRE/x", "/%50re/x"], "/pre/X"],
+  ["/v1/myPre*", "/v1/myPre%2541", ["/V1/MYPRE%2541", "/v1/mypre%2541"], "/v1/myPreA"],
+  ["/team-:team/keys", "/team-A/keys", ["/TEAM-A/KEYS"], "/team-a/keys"],
+  ["/é::x:id", "/%C3%A9:xA", ["/%C3%89:XA"], "/%C3%A9:xa"],
+] as const) {
+  test(`a router that ignores case counts all spellings of ${route} together`, async () => {
+    const app = fastify({ routerOptions: { caseSensitive: false } }).get(route, async () => "handled");
+    assert.deepEqual(await statuses(app, [first, ...same, other], "paths"), [200, ...same.map(() => 429), 200]);
+  });
+}
