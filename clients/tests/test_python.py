@@ -17,7 +17,9 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
-from fastapi import FastAPI, Request, Response
+from fastapi import APIRouter, FastAPI, Request, Response
+from fastapi.middleware.cors import CORSMiddleware
+from fastapi.middleware.gzip import GZipMiddleware
 from fastapi.responses import StreamingResponse
 from starlette.requests import ClientDisconnect
 from starlette.routing import Route
@@ -125,6 +127,43 @@ def test_a_final_newline_counts_only_in_a_parameter(relay: Relay, route: str, pa
     limit(app, relay.address, "basic", uuid4().hex)
     request_and_disconnect(app, path + "\n")
     assert relay.calls[0].attributes.items() >= {"path": expected, "route": route}.items()
+
+
+def wrapped(app: Any) -> Any:
+    return GZipMiddleware(CORSMiddleware(app))
+
+
+@pytest.mark.parametrize("where", ["outer", "included", "mount", "around"])
+def test_a_route_is_found_behind_other_middleware(relay: Relay, where: str) -> None:
+    app: Any = FastAPI()
+    inner, router, client = FastAPI(), APIRouter(), AsyncClient(**options(relay.address, "basic"))
+    inner.get("/users/{id}")(lambda: None)
+    mounted = wrapped(RateLimitMiddleware(inner, client) if where == "mount" else inner)
+    if where == "included":
+        router.mount("/v1", mounted)
+        app.include_router(router)
+    else:
+        app.mount("/v1", mounted)
+    if where == "around":
+        app = RateLimitMiddleware(wrapped(app), client)
+    elif where != "mount":
+        app.add_middleware(RateLimitMiddleware, client=client)
+    request_and_disconnect(app, "/v1/users/7")
+    assert relay.calls[0].attributes.get("route") == "/v1/users/{id}"
+
+
+def test_a_wrapped_application_of_another_framework_has_the_route_of_its_mount(relay: Relay) -> None:
+    class Foreign:
+        routes = ("/users/<id>",)
+
+        async def __call__(self, *_: object) -> None:
+            pass
+
+    app = FastAPI()
+    app.mount("/v1", wrapped(Foreign()))
+    limit(app, relay.address, "basic", uuid4().hex)
+    request_and_disconnect(app, "/v1/users/7")
+    assert relay.calls[0].attributes["route"] == "/v1/{path}"
 
 
 PROGRAM = """import leasehold, os, signal, sys

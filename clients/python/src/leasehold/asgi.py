@@ -2,7 +2,7 @@
 
 import math
 import sys
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Unpack
@@ -13,6 +13,9 @@ from ._middleware import Gate, Incoming, Options, body_length
 from ._operations import Steps
 
 __all__ = ["RateLimitMiddleware", "Request"]
+
+# Ends the search for an application's routes if its `app` attributes form a cycle.
+WRAPPERS_MAX = 64
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -124,7 +127,7 @@ class RateLimitMiddleware:
         root = scope.get("app_root_path", scope.get("root_path", ""))
         path = scope["path"].removeprefix(root) if scope["path"].startswith(f"{root}/") else scope["path"]
         router = scope.get("router") or scope.get("app") or self.app
-        route = _route(getattr(router, "routes", ()), {**scope, "root_path": root})
+        route = _route(_routes_of(router), {**scope, "root_path": root})
         request = Request(scope.get("method", "GET"), path, _Headers(lines), scope)
         peer = None if has_lost_peer(scope) else (scope.get("client") or ("",))[0]
         return request, Incoming(request.method, path, route, peer, header)
@@ -154,6 +157,18 @@ def _encode(headers: Iterable[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
     return [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
 
 
+def _routes_of(app: object) -> Any:
+    """Starlette's routes of an application, also behind middleware, which by convention keeps it in `app`."""
+    for _ in range(WRAPPERS_MAX):
+        if app is None:
+            break
+        routes = getattr(app, "routes", None)
+        if isinstance(routes, Sequence) and routes and hasattr(routes[0], "matches"):
+            return routes
+        app = getattr(app, "app", None)
+    return ()
+
+
 def _route(routes: Any, scope: Scope) -> str | None:
     """The route that Starlette's router will choose. Middleware runs before it does."""
     # Newer versions of FastAPI keep included routers nested.
@@ -165,7 +180,7 @@ def _route(routes: Any, scope: Scope) -> str | None:
         if match.name != "FULL":
             continue
         template: str = getattr(route, "path_format", None) or ""
-        if mounted := getattr(route, "routes", None):
+        if hasattr(route, "routes") and (mounted := route.routes or _routes_of(route.app)):
             rest = _route(mounted, {**scope, **child})
             return rest and template.removesuffix("/{path}") + rest
         return template or None
