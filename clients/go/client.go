@@ -18,8 +18,6 @@ import (
 )
 
 const (
-	// An address that failed, or whose server is not ready, comes after the others for this long. Then one call probes it.
-	avoidFor = 5 * time.Second
 	// Each kind of warning is logged at most once in this time.
 	warningInterval = 10 * time.Second
 	// Spreads the retries of callers that wait for the same token.
@@ -215,6 +213,7 @@ func (c *Client) Reset(ctx context.Context, attributes Attributes, options ...Ca
 func (c *Client) Close() {
 	// Open holds count too, because http.Server.Close does not wait for its handlers.
 	for started := time.Now(); c.unsettled.Load() > 0 || c.backlog.isAdvancing(); time.Sleep(closePoll) {
+		c.stopProbes()
 		if time.Since(started) >= c.config.Timeout {
 			break
 		}
@@ -297,8 +296,10 @@ func (c *Client) sendWithin(ctx context.Context, operation string, request call,
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
+	endpoints := c.preferred()
+	c.startProbes(operation, body)
 	var failures []string
-	for index, e := range c.preferred() {
+	for index, e := range endpoints {
 		started, timeout := time.Now(), remaining
 		if index < len(c.endpoints)-1 {
 			// An address that hangs must leave time for the next.
@@ -307,9 +308,9 @@ func (c *Client) sendWithin(ctx context.Context, operation string, request call,
 		r, err := e.post(ctx, operation, body, timeout)
 		switch {
 		case err == nil:
-			isReady := r.header.Get("leasehold-not-ready") == ""
-			c.answered(e, isReady)
-			if !isReady {
+			c.markAnswered(e)
+			if r.header.Get(notReadyHeader) != "" {
+				c.markNotReady(e, body)
 				c.warn("server not ready", e.address)
 			}
 			if len(failures) > 0 {
@@ -320,57 +321,20 @@ func (c *Client) sendWithin(ctx context.Context, operation string, request call,
 			}
 			return r, nil
 		case errors.As(err, new(*RejectedError)):
-			c.avoid(e, time.Time{})
+			c.markAnswered(e)
 			return nil, err
 		case ctx.Err() != nil:
 			// Callers whose deadlines are all shorter than Timeout must still get away from an address that hangs.
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				c.avoid(e, time.Now().Add(avoidFor))
+				c.markFailed(e)
 			}
 			return nil, ctx.Err()
 		}
-		c.avoid(e, time.Now().Add(avoidFor))
+		c.markFailed(e)
 		remaining -= min(timeout, time.Since(started))
 		failures = append(failures, fmt.Sprintf("%s: %v", e.address, err))
 	}
 	return nil, fmt.Errorf("%w: %s", ErrUnavailable, strings.Join(failures, "; "))
-}
-
-func (c *Client) preferred() []*endpoint {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	now := time.Now()
-	notReady := func(e *endpoint) int {
-		if e.notReadyUntil.After(now) {
-			return 1
-		}
-		return 0
-	}
-	endpoints := slices.SortedStableFunc(slices.Values(c.endpoints), func(a, b *endpoint) int {
-		return cmp.Or(cmp.Compare(max(a.avoidUntil.Sub(now), 0), max(b.avoidUntil.Sub(now), 0)), notReady(a)-notReady(b))
-	})
-	// If this call is a probe, the others stay away.
-	for _, until := range []*time.Time{&endpoints[0].avoidUntil, &endpoints[0].notReadyUntil} {
-		if !until.IsZero() && !until.After(now) {
-			*until = now.Add(avoidFor)
-		}
-	}
-	return endpoints
-}
-
-func (c *Client) answered(e *endpoint, isReady bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	e.avoidUntil, e.notReadyUntil = time.Time{}, time.Time{}
-	if !isReady {
-		e.notReadyUntil = time.Now().Add(avoidFor)
-	}
-}
-
-func (c *Client) avoid(e *endpoint, until time.Time) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	e.avoidUntil = until
 }
 
 func (c *Client) warn(kind string, detail any) {

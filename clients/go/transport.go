@@ -29,8 +29,13 @@ type endpoint struct {
 	transport               *http.Transport
 	permits                 chan struct{}
 	answeredAt              atomic.Pointer[time.Time]
-	avoidUntil              time.Time // zero if the address has answered since it failed; guarded by Client.mu
-	notReadyUntil           time.Time // zero unless its last answer said that it is not ready; guarded by Client.mu
+	health
+}
+
+type rawResponse struct {
+	status  int
+	header  http.Header
+	content []byte
 }
 
 func newEndpoint(address string, config Config) (*endpoint, error) {
@@ -73,6 +78,15 @@ func isOrigin(u *url.URL) bool {
 }
 
 func (e *endpoint) post(ctx context.Context, operation string, body []byte, timeout time.Duration) (*reply, error) {
+	response, err := e.exchange(ctx, "/v1/"+operation, body, timeout)
+	if err != nil {
+		return nil, err
+	}
+	return decode(operation, response.status, response.header, response.content)
+}
+
+// exchange sends a request without a body as a GET.
+func (e *endpoint) exchange(ctx context.Context, path string, body []byte, timeout time.Duration) (*rawResponse, error) {
 	queuedAt := time.Now()
 	select {
 	case e.permits <- struct{}{}:
@@ -92,7 +106,11 @@ func (e *endpoint) post(ctx context.Context, operation string, body []byte, time
 		reused.Store(info.Reused)
 		remainingMs[0] = strconv.FormatInt(max(1, (timeout-time.Since(started)).Milliseconds()), 10)
 	}})
-	request, err := http.NewRequestWithContext(attempt, http.MethodPost, e.origin+"/v1/"+operation, bytes.NewReader(body))
+	method := http.MethodPost
+	if body == nil {
+		method = http.MethodGet
+	}
+	request, err := http.NewRequestWithContext(attempt, method, e.origin+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
@@ -120,5 +138,5 @@ func (e *endpoint) post(ctx context.Context, operation string, body []byte, time
 	}
 	now := time.Now()
 	e.answeredAt.Store(&now)
-	return decode(operation, response.StatusCode, response.Header, content)
+	return &rawResponse{response.StatusCode, response.Header, content}, nil
 }

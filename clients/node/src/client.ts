@@ -16,6 +16,7 @@ import {
   fallback,
   type Limits,
   lacksOnlySlots,
+  NOT_READY_HEADER,
   type Override,
   overridesOf,
   RejectedError,
@@ -25,11 +26,10 @@ import {
   usageOf,
 } from "./messages.js";
 import { checkOptions, list, TIMER_MS_MAX } from "./options.js";
+import { probeIfDue } from "./probe.js";
 import { AdmittedIds, attemptId, jitterOf, needsNewId } from "./request-ids.js";
 import { Endpoint } from "./transport.js";
 
-/** An address that failed, or whose server is not ready, comes after the others for this long. Then one call probes it. */
-const AVOID_MS = 5000;
 /** Each kind of warning is logged at most once in this time. */
 const WARNING_INTERVAL_MS = 10_000;
 /** Spreads the retries of callers that wait for the same token. */
@@ -220,7 +220,10 @@ export class Client {
       await sleep(CLOSE_POLL_MS);
     }
     this.backlog.clear();
-    for (const endpoint of this.#endpoints) endpoint.closeIdle();
+    for (const endpoint of this.#endpoints) {
+      endpoint.probe?.abort();
+      endpoint.closeIdle();
+    }
   }
 
   /** @internal */
@@ -353,54 +356,48 @@ export class Client {
     return this.#send(operation, { domain: this.#options.domain, ...call }, signal);
   }
 
-  #preferred(): Endpoint[] {
-    const now = performance.now();
-    const endpoints = this.#endpoints.toSorted(
-      (a, b) =>
-        Math.max(a.avoidUntil, now) - Math.max(b.avoidUntil, now) ||
-        Number(a.notReadyUntil > now) - Number(b.notReadyUntil > now),
-    );
-    const [first] = endpoints;
-    // If this call is a probe, the others stay away.
-    if (first?.avoidUntil && first.avoidUntil <= now) first.avoidUntil = now + AVOID_MS;
-    if (first?.notReadyUntil && first.notReadyUntil <= now) first.notReadyUntil = now + AVOID_MS;
-    return endpoints;
+  #startProbes(operation: string, body: Buffer): void {
+    // A single address gets every call anyway, and a reservation's id has no attributes to peek at.
+    if (this.#endpoints.length === 1 || operation === "settle" || operation === "renew") return;
+    for (const endpoint of this.#endpoints) probeIfDue(endpoint, body, this.#timeoutMs);
   }
 
   async #send(operation: string, call: Call, signal?: AbortSignal, withinMs = Infinity): Promise<Reply> {
     const body = encode(call);
     let remainingMs = Math.min(this.#timeoutMs, withinMs);
-    const endpoints = this.#preferred();
+    const endpoints = this.#endpoints.toSorted(
+      (a, b) => a.failedAt - b.failedAt || Number(!!a.notReadyFor) - Number(!!b.notReadyFor),
+    );
+    this.#startProbes(operation, body);
     const failures: string[] = [];
     for (const endpoint of endpoints) {
       // An address that hangs must leave time for the next.
       const timeoutMs = endpoint === endpoints.at(-1) ? remainingMs : remainingMs / 2;
       const started = performance.now();
       try {
-        const reply = decode(operation, await endpoint.post(`/v1/${operation}`, body, timeoutMs, signal));
-        endpoint.avoidUntil = 0;
+        const reply = decode(operation, await endpoint.post(`/v1/${operation}`, body, timeoutMs, { signal }));
+        endpoint.failedAt = 0;
         endpoint.unansweredSince = undefined;
-        const isReady = !("leasehold-not-ready" in reply.headers);
-        endpoint.notReadyUntil = isReady ? 0 : performance.now() + AVOID_MS;
-        if (!isReady) this.warn("server not ready", endpoint.address);
+        if (NOT_READY_HEADER in reply.headers) {
+          endpoint.markNotReady(body);
+          this.warn("server not ready", endpoint.address);
+        }
         if (failures.length > 0) this.warn("failed over", failures.join("; "));
         if (reply.body.unknown_domain) this.warn("nothing is limited", `the domain "${call.domain}" has no rules`);
         return reply;
       } catch (error) {
         if (error instanceof RejectedError) {
-          endpoint.avoidUntil = 0;
+          endpoint.failedAt = 0;
           throw error;
         }
         if (signal?.aborted) {
           // Callers that all give up before the timeout must still get away from an address that hangs.
           endpoint.unansweredSince ??= started;
-          if (performance.now() - endpoint.unansweredSince >= timeoutMs) {
-            endpoint.avoidUntil = performance.now() + AVOID_MS;
-          }
+          if (performance.now() - endpoint.unansweredSince >= timeoutMs) endpoint.markFailed();
           throw error;
         }
         remainingMs -= Math.min(timeoutMs, performance.now() - started);
-        endpoint.avoidUntil = performance.now() + AVOID_MS;
+        endpoint.markFailed();
         failures.push(`${endpoint.address}: ${describe(error)}`);
       }
     }

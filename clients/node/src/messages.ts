@@ -5,6 +5,7 @@ import type { Response } from "./transport.js";
 /** The server's bound. It may close the connection on a larger body, which would look like an outage. */
 const BODY_BYTES_MAX = 64 * 1024;
 const FORWARDED_HEADERS = /^(ratelimit|x-ratelimit-|retry-after|x-leasehold-degraded)/;
+export const NOT_READY_HEADER = "leasehold-not-ready";
 
 /** What rules match and count by. `null` and `undefined` are absent; a list repeats the attribute. */
 export type Attributes = Record<string, string | number | bigint | boolean | null | undefined | readonly string[]>;

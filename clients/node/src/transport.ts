@@ -16,6 +16,14 @@ const CONNECTIONS_MAX = 128;
 const RESPONSE_LENGTH_MAX = 32 * 1024 * 1024;
 /** A timeout passes in this many timer ticks. However long the event loop is blocked, that costs the address one. */
 const TICKS = 10;
+/** An address that failed, or whose server is not ready, is probed at most once in this time. */
+const PROBE_INTERVAL_MS = 5000;
+
+interface SendOptions {
+  signal?: AbortSignal;
+  /** The process may exit without the response. */
+  unref?: boolean;
+}
 
 export interface Response {
   status: number;
@@ -24,12 +32,17 @@ export interface Response {
 }
 
 export class Endpoint {
-  avoidUntil = 0;
-  notReadyUntil = 0;
+  /** Zero if the address has answered since it failed. */
+  failedAt = 0;
+  /** The call that found the server not ready. Only a probe clears it, because other calls may need no node. */
+  notReadyFor?: Buffer;
+  probeAt = 0;
+  /** Set while a probe runs. */
+  probe?: AbortController;
   /** The start of the first attempt that a caller abandoned after the last answer. */
   unansweredSince?: number;
   #answeredAt = 0;
-  #failedAt = 0;
+  #erroredAt = 0;
   #calls = 0;
   readonly #queue: (() => void)[] = [];
   readonly #host = new Host();
@@ -60,21 +73,39 @@ export class Endpoint {
         : new http.Agent(pool);
     this.#target = {
       ...(socketPath ? { socketPath } : { protocol, hostname, port }),
-      method: "POST",
       agent: this.#agent,
     };
     this.#headers = { "content-type": "application/json", ...(apiKey && { "x-leasehold-key": apiKey }) };
   }
 
-  async post(path: string, body: Buffer, timeoutMs: number, signal?: AbortSignal): Promise<Response> {
+  get isWorking(): boolean {
+    return !this.failedAt && !this.notReadyFor;
+  }
+
+  markFailed(): void {
+    if (this.isWorking) this.postponeProbe();
+    this.failedAt = performance.now();
+  }
+
+  markNotReady(body: Buffer): void {
+    if (this.isWorking) this.postponeProbe();
+    this.notReadyFor = body;
+  }
+
+  postponeProbe(): void {
+    this.probeAt = performance.now() + PROBE_INTERVAL_MS;
+  }
+
+  /** A request without a body is a GET. */
+  async post(path: string, body: Buffer, timeoutMs: number, options: SendOptions): Promise<Response> {
     const queuedAt = performance.now();
     if (++this.#calls > CONNECTIONS_MAX) await new Promise<void>((resume) => this.#queue.push(resume));
     try {
-      if (this.#failedAt - Math.max(queuedAt, this.#answeredAt) >= timeoutMs) throw new Error("timed out");
+      if (this.#erroredAt - Math.max(queuedAt, this.#answeredAt) >= timeoutMs) throw new Error("timed out");
       const started = performance.now();
-      const response = await this.#send(path, body, timeoutMs, signal).catch((error) => {
-        if (signal?.aborted) throw error;
-        this.#failedAt = performance.now();
+      const response = await this.#send(path, body, timeoutMs, options).catch((error) => {
+        if (options.signal?.aborted) throw error;
+        this.#erroredAt = performance.now();
         // If the machine has died, each idle connection would cost another call its timeout.
         if (this.#answeredAt < started) this.closeIdle();
         throw error;
@@ -87,7 +118,7 @@ export class Endpoint {
     }
   }
 
-  #send(path: string, body: Buffer, remainingMs: number, signal?: AbortSignal): Promise<Response> {
+  #send(path: string, body: Buffer, remainingMs: number, options: SendOptions): Promise<Response> {
     return new Promise((resolve, reject) => {
       const timeoutMs = Math.max(1, Math.floor(remainingMs));
       const tickMs = Math.ceil(timeoutMs / TICKS);
@@ -95,7 +126,8 @@ export class Endpoint {
       // An IP address that drops packets must leave time for the next.
       const attemptMs = Math.min(getDefaultAutoSelectFamilyAttemptTimeout(), Math.ceil(timeoutMs / 2));
       const connecting = { lookup: this.#host.lookup(timeoutMs), autoSelectFamilyAttemptTimeout: attemptMs };
-      const request = http.request({ ...this.#target, ...connecting, path, headers, signal });
+      const method = body.length > 0 ? "POST" : "GET";
+      const request = http.request({ ...this.#target, ...connecting, method, path, headers, signal: options.signal });
       let tickedAt = performance.now();
       const timer = setInterval(() => {
         tickedAt = performance.now();
@@ -103,17 +135,18 @@ export class Endpoint {
         // Timers run before I/O. Read a response that has arrived before giving up.
         if (remainingMs <= 0) setImmediate(() => request.destroy(new Error("timed out")));
       }, tickMs);
+      if (options.unref) timer.unref();
       request.on("close", () => clearInterval(timer));
       request.on("error", (error: NodeJS.ErrnoException) => {
         // Node also gives up on an IP address if the event loop was blocked. Nothing has been sent.
         if (error instanceof AggregateError && error.errors[0]?.code === "ETIMEDOUT") {
           const leftMs = Math.min(remainingMs, timeoutMs - attemptMs);
-          if (leftMs > 0) return resolve(this.#send(path, body, leftMs, signal));
+          if (leftMs > 0) return resolve(this.#send(path, body, leftMs, options));
         }
         if (!request.reusedSocket || !(error.code === "ECONNRESET" || error.code === "EPIPE")) return reject(error);
         // The server closed this idle connection, and probably the others.
         this.closeIdle();
-        resolve(this.#send(path, body, remainingMs, signal));
+        resolve(this.#send(path, body, remainingMs, options));
       });
       request.on("response", (response) => {
         let text = "";
@@ -130,6 +163,7 @@ export class Endpoint {
       };
       // Connecting uses up part of the timeout.
       request.on("socket", (socket) => {
+        if (options.unref) socket.unref();
         if (!socket.connecting) return write();
         socket.once("connect", () => this.#host.connected(socket));
         socket.once(socket instanceof TLSSocket ? "secureConnect" : "connect", write);

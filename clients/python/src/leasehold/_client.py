@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import Any, Self, cast
 
 from ._messages import Attributes, Decision, LeaseholdError, Limits, Override, Usage, decode
-from ._operations import AVOID_SECONDS, BaseClient, Hold, Post, Steps, T, Turn
+from ._operations import BaseClient, Hold, Post, Steps, T, Turn
 from ._transport import AsyncPool, Endpoint, Pool, Response
 
 # An event loop refers to its tasks only weakly.
@@ -369,7 +369,7 @@ class AsyncClient(BaseClient):
             try:
                 steps = self._cancel(decode("reserve", *await reserving).decision())
             except OSError:
-                step.endpoint.avoid_until = time.monotonic() + AVOID_SECONDS
+                step.endpoint.mark_failed()
                 steps = self._cancel_unanswered(step.body)
             await self._run(steps)
 

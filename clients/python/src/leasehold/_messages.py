@@ -16,6 +16,7 @@ Limits = Mapping[str, str | int | Mapping[str, str | int] | None]
 # The server's bound. It may close the connection on a larger body, which would look like an outage.
 BODY_BYTES_MAX = 64 * 1024
 FORWARDED_HEADERS = ("ratelimit", "x-ratelimit-", "retry-after", "x-leasehold-degraded")
+NOT_READY_HEADER = "leasehold-not-ready"
 
 
 class LeaseholdError(Exception):

@@ -14,8 +14,10 @@ from dataclasses import replace
 from typing import Any, Literal, NamedTuple, TypeVar
 from uuid import uuid4
 
+from . import _probe
 from ._backlog import Backlog
 from ._messages import (
+    NOT_READY_HEADER,
     Attributes,
     Decision,
     DeniedError,
@@ -36,8 +38,6 @@ from ._transport import Endpoint
 
 # A socket takes its timeout as 32 bits of milliseconds.
 TIMEOUT_SECONDS_MAX = 2_147_483
-# An address that failed, or whose server is not ready, comes after the others for this long. Then one call probes it.
-AVOID_SECONDS = 5
 # Each kind of warning is logged at most once in this time.
 WARNING_INTERVAL_SECONDS = 10
 # Spreads the retries of callers that wait for the same token.
@@ -300,7 +300,11 @@ class BaseClient(ABC):
     def _close(self) -> Steps[None]:
         """Also waits for open holds, because a server that shuts down may not have unwound its requests yet."""
         deadline = time.monotonic() + self._timeout
-        while os.getpid() in self._unsettled.copy().values() or self._backlog.is_advancing():
+        while (
+            os.getpid() in self._unsettled.copy().values()
+            or self._backlog.is_advancing()
+            or any(map(_probe.is_running, self._endpoints))
+        ):
             if time.monotonic() >= deadline:
                 break
             yield CLOSE_POLL_SECONDS
@@ -368,21 +372,18 @@ class BaseClient(ABC):
     def _send(self, operation: str, **fields: object) -> Steps[Reply]:
         return self._send_body(operation, encode(fields))
 
-    def _preferred(self) -> list[Endpoint]:
-        now = time.monotonic()
-        endpoints = sorted(self._endpoints, key=lambda one: (max(one.avoid_until, now), one.not_ready_until > now))
-        first = endpoints[0]
-        # If this call is a probe, the others stay away.
-        if 0 < first.avoid_until <= now:
-            first.avoid_until = now + AVOID_SECONDS
-        if 0 < first.not_ready_until <= now:
-            first.not_ready_until = now + AVOID_SECONDS
-        return endpoints
+    def _start_probes(self, operation: str, body: bytes) -> None:
+        # A single address gets every call anyway, and a reservation's id has no attributes to peek at.
+        if len(self._endpoints) > 1 and operation not in ("settle", "renew"):
+            for endpoint in self._endpoints:
+                _probe.start_if_due(endpoint, body, self._timeout)
 
     def _send_body(
         self, operation: str, body: bytes, *, timeout: float | None = None, cancel_if_abandoned: bool = False
     ) -> Steps[Reply]:
-        endpoints, remaining = self._preferred(), timeout or self._timeout
+        endpoints = sorted(self._endpoints, key=lambda one: (one.failed_at, bool(one.not_ready_for)))
+        self._start_probes(operation, body)
+        remaining = timeout or self._timeout
         failures = []
         for endpoint in endpoints:
             # An address that hangs must leave time for the next.
@@ -393,22 +394,21 @@ class BaseClient(ABC):
                 reply = decode(operation, status, headers, content)
             except OSError as error:
                 remaining -= min(timeout, time.monotonic() - started)
-                endpoint.avoid_until = time.monotonic() + AVOID_SECONDS
+                endpoint.mark_failed()
                 failures.append(f"{endpoint.address}: {str(error) or 'timed out'}")
                 continue
             except RejectedError:
-                endpoint.avoid_until = 0
+                endpoint.failed_at = 0
                 raise
             except GeneratorExit:
                 # Callers that all give up before the timeout must still get away from an address that hangs.
                 since = endpoint.unanswered_since = endpoint.unanswered_since or started
                 if time.monotonic() - since >= timeout:
-                    endpoint.avoid_until = time.monotonic() + AVOID_SECONDS
+                    endpoint.mark_failed()
                 raise
-            endpoint.avoid_until, endpoint.unanswered_since = 0, None
-            is_ready = "leasehold-not-ready" not in headers
-            endpoint.not_ready_until = 0 if is_ready else time.monotonic() + AVOID_SECONDS
-            if not is_ready:
+            endpoint.failed_at, endpoint.unanswered_since = 0, None
+            if NOT_READY_HEADER in headers:
+                endpoint.mark_not_ready(body)
                 self._warn("server not ready", endpoint.address)
             if failures:
                 self._warn("failed over", "; ".join(failures))

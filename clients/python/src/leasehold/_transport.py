@@ -4,6 +4,7 @@ import asyncio
 import os
 import socket
 import ssl
+import threading
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
@@ -23,6 +24,8 @@ RESPONSE_BYTES_MAX = 32 * 1024 * 1024
 READ_BYTES = 16 * 1024
 # An asyncio timeout passes in this many ticks. However long the event loop is blocked, that costs the address one.
 TICKS = 10
+# An address that failed, or whose server is not ready, is probed at most once in this time.
+PROBE_INTERVAL_SECONDS = 5
 
 Response = tuple[int, dict[str, str], bytes]
 Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -50,20 +53,43 @@ class Endpoint:
         self.headers = [("host", url.netloc or "localhost"), ("content-type", "application/json")]
         if api_key:
             self.headers.append(("x-leasehold-key", api_key))
-        self.avoid_until = 0.0
-        self.not_ready_until = 0.0
+        self.failed_at = 0.0
+        """Zero if the address has answered since it failed."""
+        self.not_ready_for: bytes | None = None
+        """The call that found the server not ready. Only a probe clears it, because other calls may need no node."""
+        self.probe_at = 0.0
+        self.probe: threading.Thread | None = None
         self.unanswered_since: float | None = None
         """The start of the first attempt that a caller abandoned after the last answer."""
 
+    @property
+    def is_working(self) -> bool:
+        return not (self.failed_at or self.not_ready_for)
+
+    def mark_failed(self) -> None:
+        if self.is_working:
+            self.postpone_probe()
+        self.failed_at = monotonic()
+
+    def mark_not_ready(self, body: bytes) -> None:
+        if self.is_working:
+            self.postpone_probe()
+        self.not_ready_for = body
+
+    def postpone_probe(self) -> None:
+        self.probe_at = monotonic() + PROBE_INTERVAL_SECONDS
+
 
 class Exchange:
-    """One request and its response, without I/O."""
+    """One request and its response, without I/O. A request without a body is a GET."""
 
     def __init__(self, endpoint: Endpoint, path: str, body: bytes, timeout: float) -> None:
         timeout_ms = max(1, int(timeout * 1000))
         headers = [*endpoint.headers, ("content-length", str(len(body))), ("x-request-timeout-ms", str(timeout_ms))]
         self._http = h11.Connection(h11.CLIENT)
-        self.request = self._http.send(h11.Request(method="POST", target=path, headers=headers)) + body
+        self.request = (
+            self._http.send(h11.Request(method="POST" if body else "GET", target=path, headers=headers)) + body
+        )
         self._status = 0
         self._headers: dict[str, str] = {}
         self._content = bytearray()
