@@ -244,6 +244,11 @@ impl Edge {
         self.core.authority.counts()
     }
 
+    /// Reports not ready from now on, and goes on serving. [`Self::drain`] begins with this.
+    pub fn report_draining(&self) {
+        self.core.readiness_gate.drain();
+    }
+
     /// Shuts down gracefully. The sidecar reports not ready, stops accepting connections, and returns its leases while
     /// owners decide the in-flight requests. Returns whether all of that finished within `drain_seconds`. Unreturned tokens
     /// are wasted.
@@ -251,7 +256,7 @@ impl Edge {
         tracing::info!(seconds = self.drain_timeout.as_secs(), "draining");
         let text = "this sidecar is stopping: it finishes requests in flight and returns its leases";
         self.core.events.record(clock::wall(), NewEvent::new(EventKind::Draining, text));
-        self.core.readiness_gate.drain();
+        self.report_draining();
         let timeout = self.drain_timeout.saturating_add(CLOSE_GRACE);
         let deadline = Instant::now() + self.drain_timeout;
         let (clients, socket, returned) = tokio::join!(

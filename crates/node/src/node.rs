@@ -420,6 +420,11 @@ impl Node {
         sleep_until(delay_end).await;
     }
 
+    /// Reports not ready from now on, and goes on serving. [`Self::drain`] begins with this.
+    pub fn report_draining(&self) {
+        self.readiness_gate.drain();
+    }
+
     /// Shuts down gracefully. The node reports not ready, returns its leases, transfers leadership, stops accepting
     /// connections, and gives in-flight requests `drain_seconds` to finish. Returns whether they all did.
     ///
@@ -428,7 +433,7 @@ impl Node {
         tracing::info!(seconds = self.drain_timeout.as_secs(), "draining");
         let text = "this node is stopping: it finishes in-flight requests and transfers leadership";
         self.events.record(clock::wall(), NewEvent::new(EventKind::Draining, text));
-        self.readiness_gate.drain();
+        self.report_draining();
         self.draining.cancel();
         let cluster = match &self.rule_store {
             RuleStore::Files(_) => None,

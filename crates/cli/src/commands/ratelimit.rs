@@ -144,6 +144,11 @@ async fn start_node(args: &Args, config: Config, settings: &Settings) -> Result<
 }
 
 async fn drain(Running { server, listeners, mut tasks }: Running) -> bool {
+    // That ends the health watches, which would keep the listeners open.
+    match &*server {
+        Server::Node(node) => node.report_draining(),
+        Server::Replica(replica) => replica.edge.report_draining(),
+    }
     let closed = listeners.close().await;
     tasks.shutdown().await;
     let drained = match Arc::into_inner(server).expect("the tasks that shared it have ended") {

@@ -64,7 +64,13 @@ struct Probe<D> {
 
 impl<D: Decider> Probe<D> {
     fn readiness(&self) -> Readiness {
-        emulation::readiness(&self.extensions, self.names_service).unwrap_or_else(|| self.decider.readiness())
+        match self.decider.readiness() {
+            // As in envoyproxy/ratelimit, only a named service needs rules.
+            Readiness::Ready if self.names_service && emulation::lacks_required_rules(&self.extensions) => {
+                Readiness::NotReady("there are no rules".to_owned())
+            }
+            readiness @ (Readiness::Ready | Readiness::NotReady(_)) => readiness,
+        }
     }
 }
 

@@ -4,7 +4,6 @@
 
 mod metrics;
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
@@ -21,7 +20,7 @@ use tokio::time::Instant;
 use self::metrics::Metrics;
 use crate::http::HttpConfig;
 use crate::serve::DynHandler;
-use crate::{CheckError, ClientHandler, Decider, Handler, Readiness, RequestBody, ResponseBody, RulesStatus};
+use crate::{CheckError, ClientHandler, Decider, Handler, RequestBody, ResponseBody, RulesStatus};
 
 const RLS_PATH: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
 const OTHER_PATHS: [&str; 4] =
@@ -51,7 +50,6 @@ struct Shared {
     near_limit_ratio: f32,
     /// Counted only once there is a page that shows them.
     metrics: OnceLock<Metrics>,
-    is_draining: AtomicBool,
 }
 
 impl Shared {
@@ -90,7 +88,7 @@ impl Backend {
     #[must_use]
     pub fn emulate(self, options: ResponseOptions, near_limit_ratio: f32) -> Emulation {
         let (handler, metrics) = ((self.handler)(), OnceLock::new());
-        let shared = Shared { backend: self, options, near_limit_ratio, metrics, is_draining: false.into() };
+        let shared = Shared { backend: self, options, near_limit_ratio, metrics };
         Emulation { handler, shared: Arc::new(shared) }
     }
 }
@@ -108,11 +106,6 @@ impl std::fmt::Debug for Emulation {
 }
 
 impl Emulation {
-    /// Reports the process as draining, which ends health watches. Its listeners close before its backend drains.
-    pub fn start_draining(&self) {
-        self.shared.is_draining.store(true, Relaxed);
-    }
-
     /// Answers on the Prometheus port, at `path`.
     #[must_use]
     pub fn prometheus(&self, path: String) -> impl Handler + use<> {
@@ -168,16 +161,9 @@ pub(crate) fn options(extensions: &Extensions) -> Option<&ResponseOptions> {
     extensions.get::<Arc<Shared>>().map(|shared| &shared.options)
 }
 
-/// The readiness that an emulated listener reports over gRPC in place of its backend's. As in envoyproxy/ratelimit, only a named
-/// service needs rules.
-pub(crate) fn readiness(extensions: &Extensions, names_service: bool) -> Option<Readiness> {
-    let shared = extensions.get::<Arc<Shared>>()?;
-    let reason = match shared.is_draining.load(Relaxed) {
-        true => Readiness::DRAINING,
-        false if names_service && shared.lacks_required_rules() => "there are no rules",
-        false => return None,
-    };
-    Some(Readiness::NotReady(reason.to_owned()))
+/// Whether the call's listener is an emulated one that is healthy only with rules, and has none.
+pub(crate) fn lacks_required_rules(extensions: &Extensions) -> bool {
+    extensions.get::<Arc<Shared>>().is_some_and(|shared| shared.lacks_required_rules())
 }
 
 fn log_descriptors(message: &RateLimitRequest, answer: &Answer) {

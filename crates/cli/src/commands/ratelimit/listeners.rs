@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
-use leasehold_front::emulation::{Backend, Emulation};
+use leasehold_front::emulation::Backend;
 use leasehold_front::{ListenerOptions, ServerLimits, SocketListener, bind_dual_stack};
 use leasehold_service::listeners::{self, CLOSE_GRACE, RunningListener};
 use tokio::net::TcpListener;
@@ -19,7 +19,6 @@ const SOCKET_MODE: u32 = 0o660;
 pub(super) struct Listeners {
     all: Vec<RunningListener<()>>,
     close_within: Duration,
-    emulation: Emulation,
 }
 
 impl Listeners {
@@ -52,17 +51,12 @@ impl Listeners {
             RunningListener::plaintext((grpc.apply(port), ()), emulation.clone(), limits.clone())
         });
         // The port of /healthcheck opens last.
-        all.push(RunningListener::plaintext(
-            (bind("PORT", settings.http).await?, ()),
-            emulation.clone(),
-            limits,
-        ));
-        Ok(Self { all, close_within, emulation })
+        all.push(RunningListener::plaintext((bind("PORT", settings.http).await?, ()), emulation, limits));
+        Ok(Self { all, close_within })
     }
 
     /// Returns whether every call in flight finished.
     pub(super) async fn close(self) -> bool {
-        self.emulation.start_draining();
         let closing: JoinSet<_> =
             self.all.into_iter().map(|listener| listener.close(self.close_within)).collect();
         closing.join_all().await.iter().all(|connections_cut_off| *connections_cut_off == Ok(0))
