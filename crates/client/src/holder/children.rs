@@ -4,9 +4,8 @@
 //! deduplicates retries.
 
 use std::collections::BTreeSet;
-use std::future::ready;
+use std::ops::ControlFlow::{Break, Continue};
 
-use futures_util::future::Either;
 use leasehold_lease::{EdgeId, LeaseRequest, SubLeaseOutcome};
 use leasehold_model::RequestId;
 use leasehold_shard::Settled;
@@ -29,7 +28,7 @@ impl<U: Upstream> Holder<U> {
     ) -> Option<SubLeaseResult> {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
-        let reply = self.with_stripe_of(ask.key, now, |state| {
+        let progress = self.with_stripe_of(ask.key, now, |state| {
             let current = if is_replaced { state.wallet.limit(ask.key).cloned() } else { None };
             let outcome =
                 state.wallet.handle_child_request(id, ask, current.as_ref().unwrap_or(policy), deadline, now);
@@ -37,12 +36,15 @@ impl<U: Upstream> Holder<U> {
                 state.wallet.handle_limit_outdated(ask.key, now);
             }
             match outcome {
-                SubLeaseOutcome::Answered(leased) => Some(Either::Left(ready(Ok(Ok(leased))))),
-                SubLeaseOutcome::Waiting => Some(Either::Right(state.wait_for_sub_lease(id))),
-                SubLeaseOutcome::NoRoom => None,
+                SubLeaseOutcome::Answered(leased) => Break(Some(Ok(leased))),
+                SubLeaseOutcome::NoRoom => Break(None),
+                SubLeaseOutcome::Waiting => Continue(state.wait_for_sub_lease(id)),
             }
-        })?;
-        Some(reply.await.unwrap_or(Err(LeaseError::Unreachable)))
+        });
+        match progress {
+            Break(result) => result,
+            Continue(reply) => Some(reply.await.unwrap_or(Err(LeaseError::Unreachable))),
+        }
     }
 
     /// Drops cached replies that the child will not request again. The low bits of its session select the stripe,

@@ -4,11 +4,12 @@
 //! left unread. Replies can be out of order.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use leasehold_connections::{Slot, Slots};
 use leasehold_model::NodeId;
 use leasehold_model::future::box_in_place;
@@ -183,7 +184,7 @@ async fn receive(
 }
 
 /// Runs a call here until it first waits, and only then gives it a task. Most forwarded checks never wait.
-fn start(mut call: Pin<Box<dyn Future<Output = ()> + Send>>) {
+fn start(mut call: BoxFuture<'static, ()>) {
     // As in a task of its own, a panic ends only this call.
     let polled =
         catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(&mut Context::from_waker(Waker::noop()))));
