@@ -7,6 +7,7 @@
 mod backend;
 mod client;
 mod examples;
+mod ext_authz;
 mod hostile;
 mod oracle;
 mod outage;
