@@ -121,8 +121,12 @@ impl GroupReport {
 
 /// Queries all reachable nodes.
 pub(crate) async fn gather(context: &Context, hashes: bool) -> Report {
+    gather_within(context, hashes, if hashes { HASH_TIMEOUT } else { TIMEOUT }).await
+}
+
+/// As [`gather`], with another timeout.
+pub(crate) async fn gather_within(context: &Context, hashes: bool, within: Duration) -> Report {
     let request = StatusRequest { groups: Vec::new(), hash: hashes };
-    let within = if hashes { HASH_TIMEOUT } else { TIMEOUT };
     let statuses = status::ask_all(context, context.reachable_nodes(), &request, within).await;
     let mut report =
         assemble(context.name.clone(), &context.control(), &statuses, &(context.gossip_members)());

@@ -5,6 +5,7 @@
 //! same id.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, FeatureLevels, Refusal, Reply};
@@ -14,6 +15,9 @@ use leasehold_router::RequestError;
 
 use super::Rehomer;
 use crate::inspect::report::{self, GroupReport, ReplicaReport, Report};
+
+/// Longer than for other reports, because a node that answers late would be barred for good. The CLI waits 5 s.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What is lost by retiring a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +74,7 @@ pub enum RetireError {
 impl Rehomer {
     /// Retires `region` and reports what is lost. `by` is the author for the audit log; without it, this is a dry run.
     pub(crate) async fn retire(&self, region: &str, by: Option<Arc<str>>) -> Result<Retirement, RetireError> {
-        let retirement = plan(&report::gather(&self.context, false).await, region)?;
+        let retirement = plan(&report::gather_within(&self.context, false, STATUS_TIMEOUT).await, region)?;
         let Some(by) = by else { return Ok(retirement) };
         let claim = self.claim(region, &retirement.shards)?;
         for command in claim.into_iter().chain([Command::Retire { region: region.into(), by }]) {

@@ -1,6 +1,7 @@
 //! Three regions in one process, with 40 ms of one-way latency between them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use leasehold_limit::{Algorithm, Limit, Operation, TokenRequest, Window};
@@ -14,10 +15,12 @@ use super::support::{
     NodeSetup, TEST_TIMEOUT, WITHOUT_STATE_HASHES, await_control_state, await_healthy,
     limit_concurrent_clusters, seed_and_joiner_setups, seed_setups, start_all, stop_all, until,
 };
-use crate::Cluster;
+use crate::{Cluster, Report, RetireError};
 
 const REGIONS: [&str; 3] = ["ap", "eu", "us"];
 const ONE_WAY: Duration = Duration::from_millis(40);
+/// A window that does not end during a test.
+const A_CENTURY: Nanos = Nanos::from_secs(86_400 * 36_500);
 
 /// A cluster with the given number of initial members per region.
 fn cross_region(nodes: usize) -> Vec<NodeSetup> {
@@ -33,7 +36,7 @@ fn cross_region(nodes: usize) -> Vec<NodeSetup> {
 
 fn one_token(shard: ShardId, operation: Operation) -> Batch {
     let key = Shards::new(4).unwrap().place(Key::from_u128(77 << 64), shard);
-    let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 1_000, Nanos::from_secs(86_400)).unwrap();
+    let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 1_000, A_CENTURY).unwrap();
     let limit = limit.with_operation(operation);
     let limit = LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit };
     let demand = Demand { key, limit: 0, ask: TokenRequest::exactly(1), shadow: false };
@@ -59,12 +62,17 @@ async fn min_latency(node: &Cluster, shard: ShardId) -> Duration {
     min_latency
 }
 
-async fn await_shard_leaders(nodes: &[Cluster]) {
-    until("every group is led", async || {
+/// Returns the first report in which every shard has its preferred leader.
+async fn await_shard_leaders(nodes: &[Cluster]) -> Report {
+    let led = OnceLock::new();
+    until("every shard has its preferred leader", async || {
         let Ok(report) = nodes[0].report(WITHOUT_STATE_HASHES).await else { return false };
-        report.shards.len() == 4 && report.shards.iter().all(|shard| shard.leader.is_some())
+        report.shards.len() == 4
+            && report.shards.iter().all(|shard| shard.leader.is_some() && shard.leader == shard.preferred)
+            && led.set(report).is_ok()
     })
     .await;
+    led.into_inner().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -73,11 +81,10 @@ async fn a_check_in_the_home_region_makes_no_cross_region_call() {
     let setups = cross_region(3);
     let nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
-    await_shard_leaders(&nodes).await;
+    let report = await_shard_leaders(&nodes).await;
     let control = await_control_state(&nodes[0], "a map", |control| control.epoch().0 > 0).await;
     let region: BTreeMap<NodeId, &str> =
         control.nodes().values().map(|record| (record.id, &*record.region)).collect();
-    let report = nodes[0].report(WITHOUT_STATE_HASHES).await.unwrap();
     for (placement, shard) in control.map().shards.iter().zip(&report.shards) {
         let home = placement.home.as_deref().unwrap();
         assert!(placement.replicas.len() == 3 && placement.replicas.iter().all(|node| region[node] == home));
@@ -166,8 +173,8 @@ async fn groups_that_span_regions_have_stable_leaders() {
         assert!(acquire_latency(&nodes[0], shard).await >= 2 * ONE_WAY, "a majority is in two regions");
     }
     let changes = || nodes.iter().map(|node| node.gauges().leader_changes).collect::<Vec<_>>();
-    // Leaders are handed to those that the map prefers first.
-    sleep(Duration::from_secs(3)).await;
+    // Followers hear of the last handover a little later.
+    sleep(Duration::from_secs(1)).await;
     let before = changes();
     sleep(Duration::from_secs(4)).await;
     assert_eq!(changes(), before, "leaders changed without a reason");
@@ -215,5 +222,21 @@ async fn a_restored_region_keeps_its_counters_until_its_nodes_are_overdue() {
     nodes.push(setups[1].start().await);
     await_healthy(&nodes).await;
     assert_eq!(charge_regional(&nodes[0]).await, 998);
+    stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_that_answers_late_is_not_retired() {
+    let _permit = limit_concurrent_clusters().await;
+    let mut setups = two_regions(seed_and_joiner_setups(1, 1));
+    for (setup, other) in setups.iter_mut().zip([REGIONS[1], REGIONS[0]]) {
+        setup.config.delays = [(other.to_owned(), Duration::from_millis(280))].into();
+    }
+    let nodes = start_all(&setups).await;
+    await_control_state(&nodes[1], "it has joined", |control| control.nodes().len() == 2).await;
+
+    let outcome = nodes[0].retire(REGIONS[1].to_owned(), Some("a test".into())).await;
+
+    assert!(matches!(outcome, Err(RetireError::Running(_))), "{outcome:?}");
     stop_all(&nodes).await;
 }
