@@ -234,10 +234,12 @@ form() {
 
 # In force on the node that took them at once, on the others a moment later.
 apply_rules() {
-  typed rules lint "$folder/rules.yaml" && on 2 rules apply "$folder/rules.yaml" && within 60 knows_rules 3
+  typed rules lint "$folder/rules.yaml" && on 2 rules apply "$folder/rules.yaml" && within 60 knows_rules 1 && within 60 knows_rules 3
 }
 
-knows_rules() { leasehold check --server "$(at "$(clients "$1")")" --cost 0 shop path=/login user=nobody; }
+knows_rules() {
+  [[ $(leasehold check --server "$(at "$(clients "$1")")" --cost 0 --output json shop path=/login user=nobody) == *'"unknown_domain": false'* ]]
+}
 
 # Exit code of a check: 0 allowed, 3 denied. Only what the counter's owner said counts, not what stands in for it while nobody
 # leads: the same request may be sent again, and is charged once.

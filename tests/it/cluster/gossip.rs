@@ -44,9 +44,16 @@ async fn limits_stay_exact_when_a_node_receives_no_gossip() {
     }
     cluster.wait_until_all_ready().await;
     assert_grants_are_exact(&cluster).await;
-    let status = cluster.status_from(0).await.expect("the cluster reports its status");
-    let isolated = status.members.iter().find(|member| member.name == "n2");
-    assert!(isolated.is_some_and(|member| member.answers && !member.live), "{:?}", status.members);
+    let is_live = cluster
+        .wait_for_on_node(0, "the isolated node answers", SETTLES_WITHIN, |status| {
+            status
+                .members
+                .iter()
+                .find(|member| member.name == "n2" && member.answers)
+                .map(|member| member.live)
+        })
+        .await;
+    assert!(!is_live);
     // Failover does not need gossip either.
     cluster.kill(0);
     cluster.wait_for_leaders(SETTLES_WITHIN).await;

@@ -9,12 +9,18 @@ use tokio::time::{Instant, sleep};
 
 use super::{RULES, SETTLES_WITHIN, assert_replicas_become_equal, remaining, start_three_nodes, take};
 
-/// What `leasehold health` prints at a node, on one line.
-pub(super) fn health(cluster: &TestCluster, node: usize) -> String {
-    String::from_utf8_lossy(&cluster.run_cli(node, &["health"]).stdout)
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ")
+/// Waits until `leasehold health` prints all these texts at a node. One run lacks the warnings of a node that answers late.
+pub(super) async fn wait_for_health(cluster: &TestCluster, node: usize, texts: &[&str]) {
+    let began = Instant::now();
+    loop {
+        let output = cluster.run_cli(node, &["health"]).stdout;
+        let health = String::from_utf8_lossy(&output).split_whitespace().collect::<Vec<_>>().join(" ");
+        if texts.iter().all(|text| health.contains(text)) {
+            return;
+        }
+        assert!(began.elapsed() < SETTLES_WITHIN, "{texts:?} in {health}");
+        sleep(Duration::from_millis(200)).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,8 +68,7 @@ async fn a_throttled_node_gives_up_leadership_and_is_reported_as_slow() {
         assert!(began.elapsed() < SETTLES_WITHIN, "{}", cluster.printed(slow));
     }
     println!("it led nothing after {:?}", began.elapsed());
-    let health = health(&cluster, (slow + 1) % 3);
-    assert!(health.contains(&format!("warn slow n{slow}:")), "{health}");
+    wait_for_health(&cluster, (slow + 1) % 3, &[&format!("warn slow n{slow}:")]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,7 +80,6 @@ async fn the_key_bound_is_named_in_the_reply_the_log_the_metrics_and_the_health_
     let reply = cluster.http(0).post("/v1/check", &second).await;
     assert!(reply.text().contains("no room for new keys"), "{}", reply.text());
     assert!(cluster.admin_http(0).get("/metrics").await.text().contains("leasehold_keys_refused_total 1"));
-    let health = health(&cluster, 1);
-    assert!(health.contains("FAIL keys n0: domain shop has no room for new keys"), "{health}");
+    wait_for_health(&cluster, 1, &["FAIL keys n0: domain shop has no room for new keys"]).await;
     assert!(cluster.printed(0).contains("counters.keys_per_domain_max"));
 }

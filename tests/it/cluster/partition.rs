@@ -8,7 +8,7 @@ use leasehold_tests::cluster::{Plan, Status, TestCluster};
 use leasehold_tests::load::{Load, Outcome};
 use leasehold_tests::machine::speed_goal;
 
-use super::partial_failures::health;
+use super::partial_failures::wait_for_health;
 use super::{
     FAILOVER_MAX, HOT, RULES, SETTLES_WITHIN, assert_not_locked_out, assert_replicas_become_equal,
     busy_shard, hot_load, remaining, start_three_nodes, take,
@@ -94,8 +94,7 @@ async fn two_nodes_that_only_reach_a_third_decide_all_keys_also_after_a_restart(
     cluster.links().cut(0, 1);
     wait_for_relay_alarms(&cluster, [1, 1, 0]).await;
     take_everywhere(&cluster).await;
-    let health = health(&cluster, 2);
-    assert!(health.contains("FAIL relayed") && health.contains("it reaches n1 only"), "{health}");
+    wait_for_health(&cluster, 2, &["FAIL relayed", "it reaches n1 only"]).await;
 
     cluster.kill(0);
     cluster.restart(0);

@@ -101,7 +101,7 @@ async fn a_node_that_replays_its_log_decides_nothing_under_older_rules() {
         let (status, text) = put(&cluster, 1, limit, None).await;
         assert_eq!(status, 200, "{text}");
     }
-    let version = cluster.status().await.expect("the cluster reports its status").rules_version;
+    let version = cluster.status_from(1).await.expect("the cluster reports its status").rules_version;
     wait_for_version(&cluster, version).await;
     cluster.kill(0);
 

@@ -3,6 +3,8 @@
 use std::io::{Read as _, Write as _};
 use std::time::Instant;
 
+use leasehold_chaos::kit::own_port;
+
 use super::*;
 
 /// Used only for the test's own timeouts.
@@ -13,22 +15,12 @@ fn now() -> Instant {
 
 /// A configuration of a cluster of which this node is the only one that runs.
 fn config_without_peers(folder: &tempfile::TempDir) -> String {
-    let ports: Vec<_> = (0..4)
-        .map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
-        .collect::<Vec<_>>()
-        .iter()
-        .map(|listener| listener.local_addr().unwrap().port())
-        .collect();
+    let [clients, admin, peers, gossip] = [(); 4].map(|()| own_port());
     let yaml = format!(
-        "clients: {{ listen: 127.0.0.1:{} }}\nadmin: {{ listen: 127.0.0.1:{} }}\nlog: {{ level: error }}\ncluster:\n  name: lonely\n  \
-         node: a\n  data: {}\n  seeds: [127.0.0.1:{}, 127.0.0.1:1]\n  peers: {{ listen: 127.0.0.1:{} }}\n  \
-         gossip: {{ listen: 127.0.0.1:{} }}\n",
-        ports[0],
-        ports[1],
+        "clients: {{ listen: {clients} }}\nadmin: {{ listen: {admin} }}\nlog: {{ level: error }}\ncluster:\n  name: lonely\n  \
+         node: a\n  data: {}\n  seeds: [{peers}, 127.0.0.1:1]\n  peers: {{ listen: {peers} }}\n  \
+         gossip: {{ listen: {gossip} }}\n",
         folder.path().join("data").display(),
-        ports[2],
-        ports[2],
-        ports[3],
     );
     file(folder, "node.yaml", &yaml)
 }
@@ -113,16 +105,15 @@ fn a_cluster_is_healthy_and_watched_line_by_line() {
     assert!(code == 0 && said.matches("dev as node-2 sees it").count() == 2, "{said}");
     assert!(said.lines().all(|line| line.chars().count() <= 80) && !said.contains('\x1b'), "{said}");
 
-    let mut follows = leasehold(&["events", "--follow", "-n", "0"]);
+    let mut follows = leasehold(&["events", "--follow", "-n", "1"]);
     let follows = follows.env("LEASEHOLD_ADMIN", admin).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut follows = KillOnDrop(follows.spawn().unwrap());
     let new = file(&folder, "new.yaml", &RULES.replace("2/hour", "3/hour"));
     let (code, said) = operate(admin, &["rules", "diff", &new]);
     assert!(code == 1 && said.contains("~ two") && said.contains("limit: 2/hour -> 3/hour"), "{said}");
-    // Gives `events --follow` time to start.
-    std::thread::sleep(Duration::from_secs(2));
+    let mut seen = BufReader::new(follows.0.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
+    seen.next().expect("the latest event shows that it has started");
     assert_eq!(operate(admin, &["rules", "apply", &new]).0, 0);
-    let seen = BufReader::new(follows.0.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
     let seen = seen.take(20).find(|line| line.contains("rules")).expect("the change among what happened");
     assert!(seen.starts_with("20") && seen.contains("info"), "{seen}");
     soon(&|| operate(admin, &["rules", "diff", &new]).1, &|said| {

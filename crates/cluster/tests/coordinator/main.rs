@@ -180,8 +180,8 @@ async fn a_leader_that_is_moved_by_hand_stays() {
     let asked = bed.nodes().find(|node| node.node() != to && Some(node.node()) != shard.leader).unwrap();
     asked.move_leader(ShardId(3), to).await.unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let report = bed.report(false).await.unwrap();
-    assert_eq!((report.shards[3].leader, report.shards[3].preferred), (Some(to), Some(to)));
+    let report = bed.until("the chosen node leads", |report| report.shards[3].leader == Some(to)).await;
+    assert_eq!(report.shards[3].preferred, Some(to));
     let stranger = asked.move_leader(ShardId(3), NodeId(1)).await.unwrap_err();
     assert!(stranger.contains("choose one of"), "{stranger}");
     bed.end().await;

@@ -82,26 +82,13 @@ impl Load {
     }
 }
 
-async fn move_leader(nodes: &TestCluster, to: u64) {
-    let group = GroupId::of_shard(ShardId(0));
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    loop {
-        let from = nodes.leader_of_shard(0).await;
-        if from == to {
-            return;
-        }
-        let moved = nodes.nodes[&from].runner.transfer(group, NodeId(to), Duration::from_secs(3)).await;
-        assert!(Instant::now() < deadline, "{moved:?}");
-    }
-}
-
 /// Leadership goes round twice under load.
 async fn check_rotating_leaders(set_clock: fn(u64, &TestClock)) {
     let nodes = TestCluster::with_bounds_and_clocks(1, Bounds::default(), set_clock).await;
     let load = Load::on(&nodes).await;
     for leader in [2, 3, 1, 3, 2, 1] {
         sleep(Duration::from_millis(700)).await;
-        move_leader(&nodes, leader).await;
+        nodes.move_leader(0, leader).await;
         let before = load.admitted();
         until("the new leader admits", || load.admitted() > before).await;
     }
@@ -143,7 +130,7 @@ async fn a_leader_that_was_cut_off_and_leads_again_continues_the_shard_clock() {
     nodes.nodes[&1].network_stall.set(false);
     until("the node is back", || !nodes.nodes[&1].runner.is_leader(GroupId(1))).await;
     sleep(Duration::from_millis(300)).await;
-    move_leader(&nodes, 1).await;
+    nodes.move_leader(0, 1).await;
     sleep(Duration::from_millis(300)).await;
     load.end(&nodes, Duration::from_secs(1)).await;
     nodes.await_equal_replicas(0).await;
@@ -218,6 +205,6 @@ async fn a_failover_refills_nothing_even_if_every_wall_clock_has_stepped() {
             .clock
             .record_peer_time(NodeId(peer), nodes.nodes[&peer].clock.wall());
     }
-    move_leader(&nodes, 3).await;
+    nodes.move_leader(0, 3).await;
     assert_eq!(remaining(&nodes.router(3), &hourly_limit(1), key_on_shard(0, 1)).await, 0);
 }

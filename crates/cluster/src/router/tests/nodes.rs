@@ -136,8 +136,10 @@ impl TestCluster {
         assert_eq!(self.nodes[&2].router.command(create, deadline).await, Ok(ControlReply::Done));
         self.await_control_state().await;
         for shard in 0..self.shards {
-            let (leader, group) =
-                (self.router(self.leader_of_shard(shard).await), GroupId::of_shard(ShardId(shard)));
+            // After a stall, another node may have won the first election.
+            let preferred = u64::from(shard % 3) + 1;
+            self.move_leader(shard, preferred).await;
+            let (leader, group) = (self.router(preferred), GroupId::of_shard(ShardId(shard)));
             let local = &leader.leaders().local_groups;
             until("the shard clock runs", || local.term_and_stamp(group).is_some() || !local.serves(group))
                 .await;
@@ -211,6 +213,18 @@ impl TestCluster {
 
     pub(super) fn routers(&self) -> Vec<Router> {
         self.nodes.values().map(|node| node.router.clone()).collect()
+    }
+
+    pub(super) async fn move_leader(&self, shard: u32, to: u64) {
+        let (group, deadline) = (GroupId::of_shard(ShardId(shard)), Instant::now() + TEST_TIMEOUT);
+        loop {
+            let from = self.leader_of_shard(shard).await;
+            if from == to {
+                return;
+            }
+            let moved = self.nodes[&from].runner.transfer(group, NodeId(to), Duration::from_secs(3)).await;
+            assert!(Instant::now() < deadline, "{moved:?}");
+        }
     }
 
     /// Waits until a node serves the shard, and returns its id.

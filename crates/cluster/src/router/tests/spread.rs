@@ -219,7 +219,7 @@ async fn a_shard_without_room_refuses_the_whole_request_and_a_retry_may_still_be
         replies.unwrap().pop().unwrap()
     };
     assert!(matches!(ask(&router, None).await, Reply::Refused(Refusal::KeysFull(_))));
-    assert_eq!(remaining(&router, &first.1, first.0).await, 10);
+    assert_eq!(remaining_after_rollback(&router, &first.1, first.0, 10).await, 10);
     // With a caller's request id nothing is rolled back, because the retry gets the first shard's cached reply
     // and relies on that charge.
     assert!(matches!(ask(&router, request_id(1)).await, Reply::Refused(Refusal::KeysFull(_))));
@@ -247,7 +247,7 @@ async fn a_shard_without_room_undoes_a_report_because_it_is_sent_again() {
     let replies = router.propose(batch, Instant::now() + TEST_TIMEOUT).await.unwrap();
 
     assert!(matches!(replies[..], [Reply::Refused(Refusal::KeysFull(_))]), "{replies:?}");
-    assert_eq!(remaining(&nodes.router(2), &hourly_limit(10), reported).await, 9);
+    assert_eq!(remaining_after_rollback(&nodes.router(2), &hourly_limit(10), reported, 9).await, 9);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -321,8 +321,13 @@ async fn an_operator_sees_moves_and_drains() {
     let (status, answer) = post(&three, "/v1/shards/9/leader", r#"{"to":"b"}"#).await;
     assert!(status == 404 && answer.contains("0 to 3"), "{answer}");
     assert_eq!(post(&three, "/v1/shards/1/leader", r#"{"to":"nobody"}"#).await.0, 404);
-    let (status, answer) = post(&three, "/v1/shards/1/leader", r#"{"to":"b"}"#).await;
-    assert_eq!(status, 200, "{answer}");
+    // A move is refused during an election.
+    wait_until_nothing_missing(async || {
+        let (status, answer) = post(&three, "/v1/shards/1/leader", r#"{"to":"b"}"#).await;
+        assert!(status == 200 || status == 409, "{answer}");
+        (status != 200).then_some(answer)
+    })
+    .await;
     let (status, answer) = three.admin_request(0, "DELETE", "/v1/members/c", "").await;
     assert!(status == 409 && answer.contains("c still holds"), "{answer}");
     assert_eq!(post(&three, "/v1/members/c", r#"{"standing":"draining"}"#).await.0, 200);
