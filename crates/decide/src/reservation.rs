@@ -112,6 +112,11 @@ impl Reservation {
         self.mac == 0
     }
 
+    /// Whether an owner has to take part in settling it.
+    pub(crate) fn has_owners(&self) -> bool {
+        !self.is_unsigned() && !self.parts.is_empty()
+    }
+
     pub(crate) fn is_signed_by(&self, secret: &DomainSecret) -> bool {
         secret.session(&self.payload()) == self.mac
     }

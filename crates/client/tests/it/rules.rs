@@ -185,3 +185,21 @@ async fn a_domain_without_rules_is_logged_once() {
     let warnings: Vec<_> = log.lines().filter(|line| line.contains("nothing is limited")).collect();
     assert!(matches!(warnings[..], [only] if only.contains("apj")), "{log}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_settlement_waits_for_the_rules_that_its_reservation_was_made_under() {
+    let rules = "  - { name: some, per: [user], limit: 100/8760h }";
+    let world = World::new(rules, Faults::default());
+    let reserved = world.client(1).reserve("api", &[("user", "a")], 9).await.expect("an answer");
+    let reservation = reserved.reservation.expect("admitted");
+    world.remove_rules(2);
+    let lagging = world.client(2);
+    let catch_up = async {
+        tokio::time::sleep(Duration::from_millis(150)).await;
+        world.change_rules(3, rules);
+    };
+
+    let (settled, ()) = tokio::join!(lagging.settle(&reservation, 1), catch_up);
+
+    assert_eq!((settled, world.left("some", &[("user", "a")])), (Ok(true), 99));
+}

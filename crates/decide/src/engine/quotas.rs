@@ -11,10 +11,11 @@ use leasehold_limit::rules::{Domain, Matched, Rule, RuleBook, Scope};
 use leasehold_limit::{Consistency, Decision, Limit, Operation, RegionCopy, State, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 use leasehold_shard::{Demand, LimitSpec};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::owners::{IfUnavailable, OwnerDemand, apply, call_owners};
 use super::{Engine, require_domain, require_rule};
+use crate::deadline::Deadline;
 use crate::plan::{CallerLimits, KEEP_STORED_LIMIT, with_commit_mode};
 use crate::region::{CopyChoice, copy_or_share, key_in_rule_scope};
 use crate::reservation::{Kind, ReservedCounter};
@@ -26,6 +27,9 @@ use crate::{
 /// The pauses between attempts on counters that a change of the regions has moved. A reservation that was made during the
 /// change reaches them only at its end, which in a small cluster is within seconds.
 const MIGRATION_PAUSES_SECS: [u64; 7] = [1, 2, 2, 4, 8, 16, 32];
+/// How long a settlement waits for its domain's rules. They reach a healthy node or sidecar much sooner.
+const RULES_LAG_MAX: Duration = Duration::from_millis(500);
+const RULES_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl<A: Authority, H: Host> Engine<A, H> {
     pub(super) async fn close_reservation(
@@ -34,6 +38,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
         Settlement { cost, by_rule }: Settlement<'_>,
         budget: Option<Duration>,
     ) -> Result<bool, CheckError> {
+        let deadline = self.timing(&CheckOptions::within(budget)).deadline;
+        self.wait_for_domain(reservation, deadline).await;
         let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
         let is_known = |name: &str| {
             reservation.parts.is_empty()
@@ -59,7 +65,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             ));
         }
         let settle = |part: &ReservedCounter| Some(part.settlement(named(part).or(cost)));
-        let were_open = self.apply_to_parts(reservation, settle, budget).await?;
+        let were_open = self.apply_to_parts(reservation, settle, deadline).await?;
         Ok(were_open.is_empty() || were_open.contains(&true))
     }
 
@@ -68,10 +74,24 @@ impl<A: Authority, H: Host> Engine<A, H> {
         reservation: &Reservation,
         budget: Option<Duration>,
     ) -> Result<bool, CheckError> {
+        let deadline = self.timing(&CheckOptions::within(budget)).deadline;
+        self.wait_for_domain(reservation, deadline).await;
         let renew = |part: &ReservedCounter| part.is_slot().then_some(Operation::Renew { hold: part.hold });
-        let were_open = self.apply_to_parts(reservation, renew, budget).await?;
+        let were_open = self.apply_to_parts(reservation, renew, deadline).await?;
         let slots = reservation.parts.iter().filter(|part| part.is_slot());
         Ok(slots.zip(were_open).all(|(part, was_open)| was_open || part.kind == Kind::ShadowSlot))
+    }
+
+    /// A missing domain may have been removed, or be so new that only the reserving process has it yet.
+    async fn wait_for_domain(&self, reservation: &Reservation, deadline: Deadline) {
+        let now = Instant::now();
+        let until = now + RULES_LAG_MAX.min(deadline.left(now) / 2);
+        let is_missing = || {
+            self.host.active().is_some_and(|active| !active.book.domains.contains_key(reservation.domain()))
+        };
+        while reservation.has_owners() && is_missing() && Instant::now() < until {
+            sleep_until(until.min(Instant::now() + RULES_POLL_INTERVAL)).await;
+        }
     }
 
     /// Returns, for each part with an operation, whether it was still open.
@@ -79,10 +99,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
         &self,
         reservation: &Reservation,
         operation: impl Fn(&ReservedCounter) -> Option<Operation>,
-        budget: Option<Duration>,
+        deadline: Deadline,
     ) -> Result<Vec<bool>, CheckError> {
         let active = self.host.active().ok_or_else(|| self.no_rules_error())?;
-        let has_owners = !reservation.is_unsigned() && !reservation.parts.is_empty();
+        let has_owners = reservation.has_owners();
         if has_owners && self.host.is_offline(&active.book) {
             return Err(super::overloaded("no node has been reached yet; it is safe to retry"));
         }
@@ -113,7 +133,6 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return Ok(reservation.parts.iter().filter_map(operation).map(|_| false).collect());
         }
         let demands = demands_for(&reservation.parts, operation, domain, &active);
-        let deadline = self.timing(&CheckOptions::within(budget)).deadline;
         let were_open = apply(&*self.authority, &demands, deadline).await;
         for (credit, was_open) in local_credits.iter().zip(were_open.iter().flatten()) {
             if let (Some((local, credit)), false) = (credit, was_open) {
