@@ -292,7 +292,7 @@ impl<U: Upstream> Holder<U> {
         for stripe in 0..STRIPES {
             self.with_stripe(stripe, now, |state| state.drain(now));
         }
-        self.is_drained_by(deadline).await
+        self.has_returned_all_by(deadline).await
     }
 
     /// Releases the fallback slots. It follows [`Self::return_leases`], because a lease request in flight would take one again.
@@ -304,13 +304,14 @@ impl<U: Upstream> Holder<U> {
         let halfway = halfway_to(deadline);
         self.return_leases(halfway).await;
         self.release_slots_after(halfway, deadline).await;
-        self.is_drained_by(deadline).await
+        self.has_returned_all_by(deadline).await
     }
 
-    async fn is_drained_by(&self, deadline: Instant) -> bool {
+    async fn has_returned_all_by(&self, deadline: Instant) -> bool {
         let mut drained = self.drained_stripes.subscribe();
         let all = drained.wait_for(|&stripes| stripes == STRIPES);
         tokio::time::timeout_at(deadline, all).await.is_ok_and(|all| all.is_ok())
+            && !self.stripes.iter().any(Stripe::has_lost_returns)
     }
 
     /// Sums over all wallets, and how many keys they hold.

@@ -91,6 +91,7 @@ impl<L: Clone> Wallet<L> {
             events: VecDeque::new(),
             round_trip: None,
             draining: false,
+            has_lost_returns: false,
             rules_changed_at: None,
             allows_partial_charges: true,
             child_replies_to_cache: Vec::new(),
@@ -326,6 +327,12 @@ impl<L: Clone> Wallet<L> {
     pub fn is_empty(&self) -> bool {
         self.in_flight_keys.is_empty()
             && self.keys.values().all(|entry| entry.leases.is_empty() && entry.waiters.is_empty())
+    }
+
+    /// Whether unused tokens have expired since [`Wallet::return_all`], before their owner confirmed the return.
+    #[must_use]
+    pub const fn has_lost_returns(&self) -> bool {
+        self.shared.has_lost_returns
     }
 
     /// As a broker, handles a child's lease request. It may be queued until `deadline`.

@@ -49,6 +49,9 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long shutdown waits to return the node's leases, and later its fallback slots. The rest then expire.
 const LEASE_RETURN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a stopping node goes on as usual, so that sidecars that are stopped with all nodes can return their leases.
+const SHUTDOWN_DELAY: Duration = Duration::from_millis(250);
+
 /// How long a decommissioned node reports not ready before it stops, so that probes notice.
 const DECOMMISSION_DELAY: Duration = Duration::from_secs(5);
 
@@ -425,7 +428,7 @@ impl Node {
         self.readiness_gate.drain();
     }
 
-    /// Shuts down gracefully. The node reports not ready, returns its leases, transfers leadership, stops accepting
+    /// Shuts down gracefully. The node reports not ready, and a moment later returns its leases, transfers leadership, stops accepting
     /// connections, and gives in-flight requests `drain_seconds` to finish. Returns whether they all did.
     ///
     /// The admin listener closes last, so that operators can watch.
@@ -434,6 +437,7 @@ impl Node {
         let text = "this node is stopping: it finishes in-flight requests and transfers leadership";
         self.events.record(clock::wall(), NewEvent::new(EventKind::Draining, text));
         self.report_draining();
+        tokio::time::sleep(SHUTDOWN_DELAY.min(self.drain_timeout)).await;
         self.draining.cancel();
         let cluster = match &self.rule_store {
             RuleStore::Files(_) => None,

@@ -103,6 +103,10 @@ impl Stripe {
         let wallet = &self.state.lock().wallet;
         (wallet.totals(), wallet.keys())
     }
+
+    pub(super) fn has_lost_returns(&self) -> bool {
+        self.state.lock().wallet.has_lost_returns()
+    }
 }
 
 impl StripeState {

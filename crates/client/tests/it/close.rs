@@ -31,6 +31,17 @@ async fn after_returning_all_leases_the_owner_decides() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leases_that_expire_during_the_wait_do_not_count_as_returned() {
+    let world = World::new(RULES, Faults::default());
+    let client = world.client(1);
+    for _ in 0..50 {
+        assert!(allowed(&client, "a").await);
+    }
+    world.owner.set(|faults| faults.silent = true);
+    assert!(!client.return_all(Instant::now() + Duration::from_secs(60)).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn unconfirmed_returns_expire_with_their_leases() {
     let world = World::new(RULES, Faults::default());
     let client = world.client(1);

@@ -36,6 +36,8 @@ pub(super) struct Shared {
     /// Averaged over all keys. A new key starts with this estimate.
     pub(super) round_trip: Option<Nanos>,
     pub(super) draining: bool,
+    /// Whether a lease has expired, while draining, before its owner confirmed the return.
+    pub(super) has_lost_returns: bool,
     pub(super) rules_changed_at: Option<BootTime>,
     /// Whether the owner may be asked to charge a multi-token request, which wastes tokens if it has only some.
     pub(super) allows_partial_charges: bool,
@@ -230,7 +232,7 @@ impl<L> Entry<L> {
             self.empty_cell(now);
             shared.totals.returned += self.leases.expire(now);
             let report_cutoff = BootTime(now.0.saturating_sub(REPORT_EXPIRED_FOR.0));
-            self.leases.drop_expired_before(report_cutoff);
+            shared.has_lost_returns |= self.leases.drop_expired_before(report_cutoff) && shared.draining;
         }
     }
 

@@ -331,10 +331,13 @@ impl Leases {
         self.drop_done();
     }
 
-    /// Removes the leases that their owner expired before `then`, reported or not.
-    pub(super) fn drop_expired_before(&mut self, then: BootTime) {
+    /// Removes the leases that their owner expired before `then`, reported or not. Returns whether that lost unused tokens.
+    pub(super) fn drop_expired_before(&mut self, then: BootTime) -> bool {
         let in_cell = self.in_cell.map(|(id, _)| id);
-        self.all.retain(|lease| lease.expired_by > then || Some(lease.id) == in_cell || lease.sub_leased > 0);
+        let is_over = |lease: &mut Lease| {
+            lease.expired_by <= then && Some(lease.id) != in_cell && lease.sub_leased == 0
+        };
+        self.all.extract_if(.., is_over).filter(|lease| lease.acknowledged.1 < lease.returned).count() > 0
     }
 
     fn drop_done(&mut self) {

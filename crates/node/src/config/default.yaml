@@ -113,7 +113,7 @@ traces:
   # The export queue. When it is full, spans are dropped and counted; no request waits.
   queue_max: 4096
 
-# On SIGTERM the node reports not ready and stops accepting connections. Requests in flight get this long to finish.
+# On SIGTERM the node reports not ready, and soon stops accepting connections. Requests in flight get this long to finish.
 drain_seconds: 10
 
 # A file with 32 hexadecimal digits (openssl rand -hex 16) that key the counters' hashes. null: a random secret, which is

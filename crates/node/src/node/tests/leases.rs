@@ -1,11 +1,13 @@
 //! Cluster nodes as lease holders, and as brokers for their region's sidecars.
 
+use futures_util::FutureExt as _;
 use leasehold_client::stream::Address;
 use leasehold_client::{Client, Config as ClientConfig};
 use leasehold_limit::check::Verdict;
 use tokio::time::Instant;
 
 use super::cluster::{ThreeNodes, wait_until_nothing_missing};
+use super::edges::start_standalone;
 use super::*;
 
 /// The limit's capacity. It does not refill noticeably during a test.
@@ -305,4 +307,22 @@ async fn tokens_held_by_a_crashed_broker_and_its_sidecar_are_charged_once() {
         tokio::time::sleep(ROUND_TRIP / 8).await;
     }
     three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_begins_to_stop_still_takes_back_the_leases_of_its_sidecars() {
+    let (node, _folder) = start_standalone(RULES).await;
+    let address = Address::Tcp(node.client_addr().to_string());
+    let edge = Client::connect(ClientConfig::new("test", [address])).await.expect("it connects");
+    for _ in 0..400 {
+        assert!(allowed(&edge, "a").await);
+    }
+    // It stays at its first wait until it is polled again, however slow the machine is.
+    let mut stopping = Box::pin(node.drain());
+    assert!((&mut stopping).now_or_never().is_none());
+    tokio::time::sleep(Duration::from_millis(100)).await;
+
+    assert!(edge.close(TIMEOUT).await);
+
+    assert!(stopping.await);
 }
