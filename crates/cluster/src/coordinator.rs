@@ -132,6 +132,8 @@ impl Coordinator {
             self.context.runner.prefer(group, false);
         }
         balance::hand_over(&self.context, within).await;
+        // If the other nodes are stopping too, there may be no majority for this later.
+        self.context.leaders.close_standing_leases().await;
     }
 
     /// Transfers all leaderships, but lets the node lead again later.

@@ -11,6 +11,7 @@ mod leaving;
 mod regions;
 // Nodes that come back after being declared dead, or without their disk.
 mod returning;
+mod stopping;
 pub(crate) mod support;
 // Lost or forged gossip, and a partitioned node.
 mod trouble;
