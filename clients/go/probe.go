@@ -8,7 +8,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"net/http"
 	"slices"
 	"time"
 )
@@ -92,11 +91,7 @@ func (c *Client) stopProbes() {
 }
 
 func (c *Client) probe(ctx context.Context, e *endpoint, body []byte) {
-	timeout := c.config.Timeout / 2
-	if ready, err := e.exchange(ctx, "/readyz", nil, timeout); err != nil || ready.status >= http.StatusInternalServerError {
-		return
-	}
-	// A disconnected sidecar passes /readyz. It shows only in the answer to a call that needs a node.
+	// Not /readyz: a disconnected sidecar passes that, and a drained node fails it although it decides.
 	var sent call
 	if json.Unmarshal(body, &sent) != nil {
 		return
@@ -105,7 +100,7 @@ func (c *Client) probe(ctx context.Context, e *endpoint, body []byte) {
 	if err != nil {
 		return
 	}
-	r, err := e.post(ctx, "peek", peek, timeout)
+	r, err := e.post(ctx, "peek", peek, c.config.Timeout)
 	// A rejection is an answer too.
 	if err != nil && !errors.As(err, new(*RejectedError)) {
 		return

@@ -32,12 +32,6 @@ type endpoint struct {
 	health
 }
 
-type rawResponse struct {
-	status  int
-	header  http.Header
-	content []byte
-}
-
 func newEndpoint(address string, config Config) (*endpoint, error) {
 	// A dial outlives the request that started it, so it needs timeouts of its own.
 	dialer := &hostDialer{Dialer: net.Dialer{Timeout: config.Timeout}}
@@ -78,15 +72,6 @@ func isOrigin(u *url.URL) bool {
 }
 
 func (e *endpoint) post(ctx context.Context, operation string, body []byte, timeout time.Duration) (*reply, error) {
-	response, err := e.exchange(ctx, "/v1/"+operation, body, timeout)
-	if err != nil {
-		return nil, err
-	}
-	return decode(operation, response.status, response.header, response.content)
-}
-
-// exchange sends a request without a body as a GET.
-func (e *endpoint) exchange(ctx context.Context, path string, body []byte, timeout time.Duration) (*rawResponse, error) {
 	queuedAt := time.Now()
 	select {
 	case e.permits <- struct{}{}:
@@ -106,11 +91,7 @@ func (e *endpoint) exchange(ctx context.Context, path string, body []byte, timeo
 		reused.Store(info.Reused)
 		remainingMs[0] = strconv.FormatInt(max(1, (timeout-time.Since(started)).Milliseconds()), 10)
 	}})
-	method := http.MethodPost
-	if body == nil {
-		method = http.MethodGet
-	}
-	request, err := http.NewRequestWithContext(attempt, method, e.origin+path, bytes.NewReader(body))
+	request, err := http.NewRequestWithContext(attempt, http.MethodPost, e.origin+"/v1/"+operation, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
@@ -138,5 +119,5 @@ func (e *endpoint) exchange(ctx context.Context, path string, body []byte, timeo
 	}
 	now := time.Now()
 	e.answeredAt.Store(&now)
-	return &rawResponse{response.StatusCode, response.Header, content}, nil
+	return decode(operation, response.StatusCode, response.Header, content)
 }

@@ -240,10 +240,6 @@ class Relay(ThreadingHTTPServer):
         """Replies are marked as if a failure mode had decided another rule."""
         self.is_ready = True
         """If not, replies have the header that a cut-off node adds to a degraded answer."""
-        self.readyz = 200
-        """The status of /readyz, which is 200 at a disconnected sidecar too."""
-        self.probes = 0
-        """How many requests for /readyz have arrived."""
         self.pause = threading.Lock()
         """Calls wait while a case holds it."""
         self.tls: ssl.SSLContext | None = None
@@ -271,14 +267,6 @@ class _RelayHandler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
     server: Relay
-
-    def do_GET(self) -> None:
-        assert self.path == "/readyz"
-        self.server.probes += 1
-        with self.server.pause:
-            self.send_response_only(self.server.readyz)
-            self.send_header("content-length", "0")
-            self.end_headers()
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["content-length"]))

@@ -32,6 +32,10 @@ def real_calls(relay: Relay) -> list[str]:
     return [call.attributes["user"] for call in relay.calls if call.path != "/v1/peek"]
 
 
+def probes(relay: Relay) -> int:
+    return len(relay.calls) - len(real_calls(relay))
+
+
 def test_a_rare_caller_leaves_a_disconnected_sidecar_until_it_reconnects(clients: list[Subject], node: str) -> None:
     with reserved_address() as upstream, ExitStack() as stack:
         with server(rules=RULES, clients={"listen": upstream}):
@@ -53,24 +57,21 @@ def test_a_rare_caller_leaves_a_disconnected_sidecar_until_it_reconnects(clients
                         break
 
 
-@pytest.mark.parametrize("problem", ["overloaded", "disconnected", "not ready"])
+@pytest.mark.parametrize("problem", ["overloaded", "not ready"])
 def test_only_probes_reach_an_address_until_it_is_ready(
     clients: list[Subject], relay: Relay, node: str, problem: str
 ) -> None:
     relay.fault, relay.is_ready = ("overload", True) if problem == "overloaded" else ("", False)
     for client in clients:
         client.connect(addresses=[relay.address, node]).call("peek")
-    if problem == "not ready":
-        # As a node that can still read its counters.
-        relay.is_ready, relay.readyz = True, 503
     relay.calls = []
     time.sleep(PAUSE_SECONDS)
     for client in clients:
         assert client.call("burst", calls=2) == [200] * 2
     time.sleep(0.5)
     assert [client.call()["remaining"] for client in clients] == [[0]] * len(clients)
-    assert (real_calls(relay), relay.probes) == ([], len(clients))
-    relay.fault, relay.is_ready, relay.readyz = "", True, 200
+    assert (real_calls(relay), probes(relay)) == ([], len(clients))
+    relay.fault, relay.is_ready = "", True
     for client in clients:
         for _ in polling("the client has returned"):
             client.call("peek")
@@ -87,7 +88,7 @@ def test_a_probe_that_hangs_delays_no_call(clients: list[Subject], relay: Relay,
         started = time.monotonic()
         assert [client.call()["remaining"] for client in clients] == [[2]] * len(clients)
         for _ in polling("each probe has arrived"):
-            if relay.probes == len(clients) or time.monotonic() - started > 9:
+            if probes(relay) == len(clients) or time.monotonic() - started > 9:
                 break
         # Python waits for its probe instead.
         for client in clients:
@@ -127,7 +128,7 @@ def test_a_probe_outlives_neither_its_process_nor_a_closed_client(relay: Relay, 
                 break
         with relay.pause:
             assert [process.wait(TIMEOUT_SECONDS) for process in processes] == [0] * len(processes)
-            assert relay.probes == len(processes)
+            assert probes(relay) == len(processes)
 
 
 def test_a_client_with_an_event_loop_per_call_returns_too(relay: Relay, node: str) -> None:

@@ -152,6 +152,15 @@ def test_a_route_is_found_behind_other_middleware(relay: Relay, where: str) -> N
     assert relay.calls[0].attributes.get("route") == "/v1/users/{id}"
 
 
+def test_a_path_that_a_wrapped_application_lacks_has_the_route_of_its_mount(relay: Relay) -> None:
+    app, inner = FastAPI(), FastAPI()
+    inner.get("/users/{id}")(lambda: None)
+    app.mount("/v1", wrapped(inner))
+    limit(app, relay.address, "basic", uuid4().hex)
+    request_and_disconnect(app, "/v1/legacy/users/7")
+    assert relay.calls[0].attributes["route"] == "/v1/{path}"
+
+
 def test_a_wrapped_application_of_another_framework_has_the_route_of_its_mount(relay: Relay) -> None:
     class Foreign:
         routes = ("/users/<id>",)

@@ -16,12 +16,10 @@ export function probeIfDue(endpoint: Endpoint, body: Buffer, timeoutMs: number):
 }
 
 async function probe(endpoint: Endpoint, body: Buffer, timeoutMs: number, signal: AbortSignal): Promise<void> {
-  const send = (path: string, content = "") =>
-    endpoint.post(path, Buffer.from(content), timeoutMs / 2, { signal, unref: true });
-  if ((await send("/readyz")).status >= 500) return;
-  // A disconnected sidecar passes /readyz. It shows only in the answer to a call that needs a node.
+  // Not /readyz: a disconnected sidecar passes that, and a drained node fails it although it decides.
   const { domain, attributes, limits } = JSON.parse(body.toString());
-  const response = await send("/v1/peek", JSON.stringify({ domain, attributes, limits }));
+  const peek = Buffer.from(JSON.stringify({ domain, attributes, limits }));
+  const response = await endpoint.post("/v1/peek", peek, timeoutMs, { signal, unref: true });
   try {
     decode("peek", response);
   } catch (error) {

@@ -73,6 +73,7 @@ export class Endpoint {
         : new http.Agent(pool);
     this.#target = {
       ...(socketPath ? { socketPath } : { protocol, hostname, port }),
+      method: "POST",
       agent: this.#agent,
     };
     this.#headers = { "content-type": "application/json", ...(apiKey && { "x-leasehold-key": apiKey }) };
@@ -96,7 +97,6 @@ export class Endpoint {
     this.probeAt = performance.now() + PROBE_INTERVAL_MS;
   }
 
-  /** A request without a body is a GET. */
   async post(path: string, body: Buffer, timeoutMs: number, options: SendOptions): Promise<Response> {
     const queuedAt = performance.now();
     if (++this.#calls > CONNECTIONS_MAX) await new Promise<void>((resume) => this.#queue.push(resume));
@@ -126,8 +126,7 @@ export class Endpoint {
       // An IP address that drops packets must leave time for the next.
       const attemptMs = Math.min(getDefaultAutoSelectFamilyAttemptTimeout(), Math.ceil(timeoutMs / 2));
       const connecting = { lookup: this.#host.lookup(timeoutMs), autoSelectFamilyAttemptTimeout: attemptMs };
-      const method = body.length > 0 ? "POST" : "GET";
-      const request = http.request({ ...this.#target, ...connecting, method, path, headers, signal: options.signal });
+      const request = http.request({ ...this.#target, ...connecting, path, headers, signal: options.signal });
       let tickedAt = performance.now();
       const timer = setInterval(() => {
         tickedAt = performance.now();

@@ -28,12 +28,9 @@ def is_running(endpoint: Endpoint) -> bool:
 
 def _probe(endpoint: Endpoint, body: bytes, timeout: float) -> None:
     with suppress(OSError), closing(Pool(endpoint)) as pool:
-        status, _, _ = pool.post("/readyz", b"", timeout / 2)
-        if status >= 500:
-            return
-        # A disconnected sidecar passes /readyz. It shows only in the answer to a call that needs a node.
+        # Not /readyz: a disconnected sidecar passes that, and a drained node fails it although it decides.
         peek = {name: value for name, value in json.loads(body).items() if name in ("domain", "attributes", "limits")}
-        response = pool.post("/v1/peek", json.dumps(peek, ensure_ascii=False).encode(), timeout / 2)
+        response = pool.post("/v1/peek", json.dumps(peek, ensure_ascii=False).encode(), timeout)
         # A rejection is an answer too.
         with suppress(RejectedError):
             decode("peek", *response)

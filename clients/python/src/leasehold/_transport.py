@@ -81,15 +81,13 @@ class Endpoint:
 
 
 class Exchange:
-    """One request and its response, without I/O. A request without a body is a GET."""
+    """One request and its response, without I/O."""
 
     def __init__(self, endpoint: Endpoint, path: str, body: bytes, timeout: float) -> None:
         timeout_ms = max(1, int(timeout * 1000))
         headers = [*endpoint.headers, ("content-length", str(len(body))), ("x-request-timeout-ms", str(timeout_ms))]
         self._http = h11.Connection(h11.CLIENT)
-        self.request = (
-            self._http.send(h11.Request(method="POST" if body else "GET", target=path, headers=headers)) + body
-        )
+        self.request = self._http.send(h11.Request(method="POST", target=path, headers=headers)) + body
         self._status = 0
         self._headers: dict[str, str] = {}
         self._content = bytearray()

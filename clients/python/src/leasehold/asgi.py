@@ -181,7 +181,10 @@ def _route(routes: Any, scope: Scope) -> str | None:
             continue
         template: str = getattr(route, "path_format", None) or ""
         if hasattr(route, "routes") and (mounted := route.routes or _routes_of(route.app)):
-            rest = _route(mounted, {**scope, **child})
-            return rest and template.removesuffix("/{path}") + rest
+            if rest := _route(mounted, {**scope, **child}):
+                return template.removesuffix("/{path}") + rest
+            # Middleware in between may still rewrite the path, or answer itself.
+            if route.routes:
+                return None
         return template or None
     return None
