@@ -75,8 +75,10 @@ pub(super) fn until_stopped_or<T>(
         if finished {
             return Ok(Outcome::Done);
         }
-        Err(Failure::error(anyhow!("stopped before everything in flight had finished"))
-            .with_next_step("give it longer with drain_seconds"))
+        Err(Failure::error(anyhow!(
+            "stopped before everything in flight had finished, or leases were returned"
+        ))
+        .with_next_step("give it longer with drain_seconds, and stop sidecars before their nodes"))
     });
     // The drain is over, so no remaining task may delay the exit.
     runtime.shutdown_background();
