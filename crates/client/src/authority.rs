@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use leasehold_decide::{Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError};
 use leasehold_lease::recall::Notice;
-use leasehold_lease::{CellHandle, KeyCell, LeaseReply, Settings as WalletSettings};
+use leasehold_lease::{CellHandle, KeyCell, LeaseId, LeaseReply, Settings as WalletSettings};
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Limit, Operation};
 use leasehold_model::future::box_in_place;
@@ -135,6 +135,16 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// Drops cached responses to requests that a child will not retry.
     pub fn child_settled(&self, settled: Settled) {
         self.holder.child_settled(settled);
+    }
+
+    /// Whether this holder has granted that sub-lease, and still awaits reports of it.
+    pub fn has_sub_lease(&self, key: Key, sub_lease: LeaseId) -> bool {
+        self.holder.has_sub_lease(key, sub_lease)
+    }
+
+    /// Recalls all sub-leases, and returns the notices to pass on to the children.
+    pub fn recall_sub_leases(&self) -> Vec<Notice> {
+        self.holder.recall_sub_leases()
     }
 
     /// Counts live sub-leases, and the children that hold them. Scans every key, so use it only for metrics.

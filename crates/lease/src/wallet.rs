@@ -484,7 +484,7 @@ impl<L: Clone> Wallet<L> {
         self.keys.get(&key).into_iter().flat_map(|entry| entry.leases.balances())
     }
 
-    /// The lease that a live sub-lease was taken from. For tests.
+    /// The lease that a live sub-lease was taken from.
     #[must_use]
     pub fn parent(&self, key: Key, sub_lease: LeaseId) -> Option<LeaseId> {
         self.keys.get(&key).and_then(|entry| entry.children.parent(sub_lease))

@@ -42,7 +42,7 @@ use handshake::Handshake;
 pub(crate) use meters::SidecarStreamMeters;
 pub(crate) use names::{EdgeNames, printable_name};
 pub use owners::{HomeShards, Owners};
-use relay::Relay;
+pub(crate) use relay::Relay;
 use rule_pacer::RulePacer;
 
 /// Concurrent streams, at about 50 KB each when idle. At the limit, a sidecar is told to try another node.
@@ -101,7 +101,7 @@ struct Shared<O> {
     owners: Arc<O>,
     /// `None` if the node holds no leases, so that every request goes to its owner.
     broker: Option<Broker>,
-    relay: Relay,
+    relay: Arc<Relay>,
     rule_pacer: RulePacer,
     /// The latest of [`Owners::leaders`].
     leaders: watch::Sender<Vec<Option<NodeId>>>,
@@ -136,7 +136,7 @@ impl<O: Owners> LeaseService<O> {
             node_info,
             owners,
             broker,
-            relay: Relay::default(),
+            relay: Arc::default(),
             rule_pacer: RulePacer::default(),
             leaders: watch::Sender::default(),
             became_slow: watch::Sender::default(),
@@ -150,6 +150,11 @@ impl<O: Owners> LeaseService<O> {
             request_permits: Arc::new(Semaphore::new(IN_FLIGHT_TOTAL_MAX)),
             draining,
         }))
+    }
+
+    /// Sends notices to the sidecars of this service.
+    pub(crate) fn relay(&self) -> Arc<Relay> {
+        Arc::clone(&self.0.relay)
     }
 
     /// Passes the owners' notices on to lease holders until `stop`.

@@ -30,7 +30,7 @@ use crate::authority::{LocalAuthority, NodeAuthority, NodeLeases};
 use crate::boot::{self, StartError};
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
-use crate::lease_service::{Broker, LeaseService, NodeInfo, Owners};
+use crate::lease_service::{Broker, LeaseService, NodeInfo, Owners, Relay};
 use crate::rules::{self, ControlWatcher, FileRules, RuleFileWatcher, RuleStore, RulesInForce};
 use crate::{StartOptions, clock};
 
@@ -66,6 +66,7 @@ pub struct Node {
     events: Arc<EventLog>,
     /// The leases that this node holds.
     leases: Option<Arc<NodeLeases>>,
+    relay: Arc<Relay>,
     /// Cancelled to send sidecars to other nodes.
     draining: CancellationToken,
     clients: RunningListener,
@@ -287,7 +288,7 @@ impl Node {
             (core.metrics.sidecar_streams(), Arc::clone(&core.edge_names), Arc::clone(&core.top_keys)),
             draining.clone(),
         );
-        let relay = leases.clone().relay_notices(stop.clone());
+        let (relay, relaying) = (leases.relay(), leases.clone().relay_notices(stop.clone()));
         let announce = leases.clone().announce_leaders(stop.clone());
         let api = ClientHandler::with_leases(Arc::clone(core), boot::http_config(config), leases);
         let limits = listeners::client_limits(&config.intake, config.drain_seconds);
@@ -301,7 +302,7 @@ impl Node {
         let admin = admin_router(Arc::clone(core));
         let admin = RunningListener::open(ports.admin, admin, access, listeners::admin_limits(), &stop);
         let background = TaskTracker::new();
-        spawn_tracked(&background, relay);
+        spawn_tracked(&background, relaying);
         spawn_tracked(&background, announce);
         let expiry = stop.clone().run_until_cancelled_owned(core.rule_store.clone().expire_overrides());
         spawn_tracked(&background, async { expiry.await.unwrap_or_default() });
@@ -321,6 +322,7 @@ impl Node {
             events: Arc::clone(&core.events),
             store: None,
             leases: None,
+            relay,
             draining,
             clients,
             admin,
@@ -417,10 +419,17 @@ impl Node {
         tracing::info!("this node was decommissioned and holds nothing any more: it stops");
         let delay_end = tokio::time::Instant::now() + DECOMMISSION_DELAY;
         // No recall reaches this node any more.
-        if let Some(leases) = &self.leases {
-            leases.return_leases(delay_end).await;
-        }
+        self.return_leases(delay_end).await;
         sleep_until(delay_end).await;
+    }
+
+    /// Takes back what sidecars have leased from this node, and returns it with the rest.
+    async fn return_leases(&self, deadline: tokio::time::Instant) {
+        let Some(leases) = &self.leases else { return };
+        leases.recall_sub_leases().into_iter().for_each(|recall| self.relay.send(recall));
+        if !leases.return_leases(deadline).await {
+            tracing::info!("not all tokens leased from other nodes were returned: the rest count as spent");
+        }
     }
 
     /// Reports not ready from now on, and goes on serving. [`Self::drain`] begins with this.
@@ -438,17 +447,14 @@ impl Node {
         self.events.record(clock::wall(), NewEvent::new(EventKind::Draining, text));
         self.report_draining();
         tokio::time::sleep(SHUTDOWN_DELAY.min(self.drain_timeout)).await;
-        self.draining.cancel();
         let cluster = match &self.rule_store {
             RuleStore::Files(_) => None,
             RuleStore::Cluster { cluster, .. } => Some(cluster),
         };
         let return_deadline = || tokio::time::Instant::now() + LEASE_RETURN_TIMEOUT.min(self.drain_timeout);
-        if let Some(leases) = &self.leases
-            && !leases.return_leases(return_deadline()).await
-        {
-            tracing::info!("not all tokens leased from other nodes were returned: the rest count as spent");
-        }
+        // No other node could take back its sidecars' sub-leases, so they stay until now.
+        self.return_leases(return_deadline()).await;
+        self.draining.cancel();
         if let Some(cluster) = cluster {
             cluster.hand_over(LEADER_TRANSFER_TIMEOUT.min(self.drain_timeout)).await;
         }

@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{Break, Continue};
 
-use leasehold_lease::{EdgeId, LeaseRequest, SubLeaseOutcome};
-use leasehold_model::RequestId;
+use leasehold_lease::recall::Notice;
+use leasehold_lease::{EdgeId, LeaseId, LeaseRequest, SubLeaseOutcome};
+use leasehold_model::{Key, RequestId};
 use leasehold_shard::Settled;
 use tokio::time::Instant;
 
 use super::stripe::SubLeaseResult;
-use super::{Holder, LeasePolicy, STRIPES_MASK};
+use super::{Holder, LeasePolicy, STRIPES, STRIPES_MASK};
 use crate::{LeaseError, Upstream};
 
 impl<U: Upstream> Holder<U> {
@@ -53,6 +54,16 @@ impl<U: Upstream> Holder<U> {
         let stripe = usize::try_from(settled.session & STRIPES_MASK).expect("a stripe's number is small");
         let mut state = self.stripes[stripe].lock();
         state.wallet.handle_child_settled(settled.session, settled.below);
+    }
+
+    pub(crate) fn has_sub_lease(&self, key: Key, sub_lease: LeaseId) -> bool {
+        self.stripes[Self::stripe_of(key)].lock().wallet.parent(key, sub_lease).is_some()
+    }
+
+    pub(crate) fn recall_sub_leases(&self) -> Vec<Notice> {
+        let now = self.now();
+        let recall = |stripe| self.with_stripe(stripe, now, |state| state.wallet.recall_sub_leases(now));
+        (0..STRIPES).flat_map(recall).collect()
     }
 
     /// Counts live sub-leases, and the children that hold them. Scans every key.

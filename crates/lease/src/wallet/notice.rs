@@ -29,6 +29,13 @@ impl<L: Clone> Wallet<L> {
         self.run_due_work(key, now);
     }
 
+    /// Recalls every key that has sub-leases, and returns the recalls to pass on to the children.
+    pub fn recall_sub_leases(&mut self, now: BootTime) -> Vec<Notice> {
+        let with_children = self.keys.iter().filter(|(_, entry)| !entry.children.is_empty());
+        let keys: Vec<Key> = with_children.map(|(key, _)| *key).collect();
+        keys.into_iter().flat_map(|key| self.recall(key, now)).collect()
+    }
+
     fn recall(&mut self, key: Key, now: BootTime) -> Vec<Notice> {
         let Some(entry) = self.keys.get_mut(&key) else { return Vec::new() };
         entry.recall(&self.shared, now);

@@ -2,8 +2,8 @@
 //! sidecars.
 //!
 //! Invariant: the route of a request never changes the number of tokens, because the owner charges them first on either
-//! route. If leadership moves to another region the route changes. Usage reports for leases from the old route are then
-//! ignored, and their remainder counts as spent at expiry.
+//! route. If leadership moves to another region the route changes. A report that comes with a request for tokens takes
+//! the new route and is ignored, so the remainder of its leases counts as spent at expiry.
 //!
 //! Only owners assign fallback slots, so those requests bypass the broker.
 
@@ -12,8 +12,8 @@ use std::sync::Arc;
 use leasehold_client::{LeaseError, UpstreamRequest};
 use leasehold_cluster::{Cluster, Phase};
 use leasehold_decide::LeaseSettings;
-use leasehold_lease::LeaseRequest;
 use leasehold_lease::recall::Notice;
+use leasehold_lease::{LeaseId, LeaseRequest};
 use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
 use leasehold_model::{Key, RequestId};
 use leasehold_shard::{LimitSpec, Settled};
@@ -76,6 +76,10 @@ impl Broker {
     /// Whether lease requests for this counter are answered here rather than by its owner.
     pub(super) fn is_broker_for(&self, key: Key, scope: Scope) -> bool {
         scope == Scope::Global && !self.region.is_empty() && self.is_remote(key) == Some(true)
+    }
+
+    pub(super) fn has_sub_lease(&self, key: Key, lease: LeaseId) -> bool {
+        self.leases.has_sub_lease(key, lease)
     }
 
     /// Answers a lease request by `deadline`. A retry gets the same grant. `None`: the broker is full or stopping.

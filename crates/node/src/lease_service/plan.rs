@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_lease::EdgeId;
+use leasehold_lease::{EdgeId, LeaseId};
 use leasehold_limit::rules::{RuleBook, Scope};
 use leasehold_model::{Key, RequestId, RulesVersion};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refund, Reset, Settled, limit_index};
@@ -33,6 +33,7 @@ pub(super) struct Planner<'a> {
     /// Whether sidecars may reset counters.
     pub(super) allows_reset: bool,
     pub(super) is_broker_for: &'a dyn Fn(Key, Scope) -> bool,
+    pub(super) has_sub_lease: &'a dyn Fn(Key, LeaseId) -> bool,
 }
 
 /// For each session, the sequence number below which the sidecar will retry nothing.
@@ -87,9 +88,13 @@ impl Planner<'_> {
             RequestKind::Lease(lease) => {
                 let RequestedLimit { spec, scope } = limit_at(self.limits, lease.limit)?.clone();
                 let ask = lease.by(self.edge);
-                // A request without demand or usage wants only a fallback slot, which the owner assigns.
-                let wants_slot_only = ask.need == 0 && ask.want == 0 && ask.usage.is_empty();
-                if !wants_slot_only && (self.is_broker_for)(ask.key, scope) {
+                // A request without demand goes to whoever granted its leases. With none it wants a fallback slot.
+                let is_for_broker = if ask.need == 0 && ask.want == 0 {
+                    ask.usage.iter().any(|usage| (self.has_sub_lease)(ask.key, usage.lease))
+                } else {
+                    (self.is_broker_for)(ask.key, scope)
+                };
+                if is_for_broker {
                     Work::SubLease(SubLeaseRequest { id, spec, ask, settled })
                 } else {
                     Work::Apply(Batch::of_lease(id, spec, ask, settled))

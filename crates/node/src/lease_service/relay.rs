@@ -24,7 +24,7 @@ const REPLAY_FOR: Duration = Duration::from_secs(60);
 
 /// The notice queues of connected sidecars, and the recent credits.
 #[derive(Debug, Default)]
-pub(super) struct Relay(Mutex<Subscribers>);
+pub(crate) struct Relay(Mutex<Subscribers>);
 
 #[derive(Debug, Default)]
 struct Subscribers {
@@ -80,7 +80,7 @@ impl Relay {
         }
     }
 
-    fn send(&self, notice: Notice) {
+    pub(crate) fn send(&self, notice: Notice) {
         let subscribers = self.0.lock();
         let recipients = match notice {
             Notice::Recall { holder, .. } => subscribers.edges.range(holder..=holder),

@@ -311,6 +311,7 @@ impl<O: Owners> SidecarStream<O> {
             sessions: &self.sessions,
             allows_reset: self.shared.node_info.allows_reset,
             is_broker_for: &|key, scope| broker.is_some_and(|broker| broker.is_broker_for(key, scope)),
+            has_sub_lease: &|key, lease| broker.is_some_and(|broker| broker.has_sub_lease(key, lease)),
         };
         let now = Instant::now();
         for BatchedRequest { tag, id, budget, trace, what } in asks.asks {

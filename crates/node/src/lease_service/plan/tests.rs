@@ -11,6 +11,8 @@ const EDGE: EdgeId = EdgeId(5);
 const ID: RequestId = RequestId { session: 1, seq: 8 };
 /// The node is the broker of the key with this low half.
 const BROKERED: u64 = 3;
+/// The only lease that the node has granted.
+const SUB_LEASE: LeaseId = LeaseId(1);
 
 fn limits() -> Vec<RequestedLimit> {
     let limit = |burst| Limit::new(Algorithm::TokenBucket { burst }, 1, Nanos::from_secs(1)).unwrap();
@@ -51,7 +53,8 @@ fn planned(request: RequestKind) -> Option<Work> {
         sessions.acknowledge(&[Settled { session, below }]);
     }
     let is_broker_for = &|key: Key, _| key.low == BROKERED;
-    Planner { edge: EDGE, limits: &limits(), sessions: &sessions, allows_reset: false, is_broker_for }
+    let (has_sub_lease, sessions) = (&|_, lease| lease == SUB_LEASE, &sessions);
+    Planner { edge: EDGE, limits: &limits(), sessions, allows_reset: false, is_broker_for, has_sub_lease }
         .plan(ID, request)
 }
 
@@ -99,8 +102,17 @@ fn a_forbidden_unknown_or_malformed_request_is_refused() {
 }
 
 #[test]
+fn a_return_goes_to_whoever_granted_the_lease_wherever_the_owner_is_now() {
+    for (low, id) in [0, BROKERED].into_iter().flat_map(|low| [(low, SUB_LEASE), (low, LeaseId(2))]) {
+        let usage = vec![Usage { lease: id, spent_total: 1, returned_total: 9 }];
+        let work = planned(RequestKind::Lease(RequestedLease { usage, ..lease(low, 0, 0) }));
+        assert_eq!(matches!(work, Some(Work::SubLease(_))), id == SUB_LEASE, "{work:?}");
+    }
+}
+
+#[test]
 fn a_broker_takes_all_lease_requests_but_those_for_a_fallback_slot() {
-    let usage = vec![Usage { lease: LeaseId(1), spent_total: 1, returned_total: 0 }];
+    let usage = vec![Usage { lease: SUB_LEASE, spent_total: 1, returned_total: 0 }];
     for request in [lease(BROKERED, 0, 5), RequestedLease { usage, ..lease(BROKERED, 0, 0) }] {
         let Some(Work::SubLease(sub_lease)) = planned(RequestKind::Lease(request)) else {
             panic!("it goes to an owner")

@@ -232,6 +232,15 @@ async fn brokered_sidecars_seldom_wait_for_the_owner_and_never_exceed_the_limit(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_returned_through_a_broker_reach_the_owner() {
+    check_that_a_stopping_broker_loses_nothing(async |edge| assert!(edge.close(TIMEOUT).await)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_broker_takes_back_the_tokens_of_a_running_sidecar() {
+    check_that_a_stopping_broker_loses_nothing(async |_| {}).await;
+}
+
+async fn check_that_a_stopping_broker_loses_nothing(before_stop: impl AsyncFnOnce(&Client)) {
     let mut three = cross_region().await;
     let edge = edge(&three).await;
     let (user, mut admitted) = brokered_user(&three, &edge).await;
@@ -239,7 +248,7 @@ async fn tokens_returned_through_a_broker_reach_the_owner() {
         admitted += usize::from(allowed(&edge, &user).await);
     }
     let wasted = wasted(&three, std::slice::from_ref(&edge)).await;
-    assert!(edge.close(TIMEOUT).await);
+    before_stop(&edge).await;
     assert!(three.nodes[0].take().expect("it runs").drain().await);
     wait_until_nothing_missing(async || {
         let known = remaining(&three, 1, &user).await + admitted;
