@@ -142,7 +142,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         self.holder.has_sub_lease(key, sub_lease)
     }
 
-    /// Recalls all sub-leases, and returns the notices to pass on to the children.
+    /// Recalls the sub-leases of limits that refill slowly, and returns the notices to pass on to the children.
     pub fn recall_sub_leases(&self) -> Vec<Notice> {
         self.holder.recall_sub_leases()
     }

@@ -56,6 +56,22 @@ pub struct LeaseRequest {
     pub slot: FallbackSlotRequest,
 }
 
+impl LeaseRequest {
+    /// Whether a node passes this to its own wallet instead of the owner. A mere report goes to whoever granted all its
+    /// leases, and a request for a fallback slot alone to the owner. The rest follows `is_broker`.
+    pub fn goes_to_broker(
+        &self,
+        is_sub_lease: impl Fn(LeaseId) -> bool,
+        is_broker: impl FnOnce() -> bool,
+    ) -> bool {
+        if self.need > 0 || self.want > 0 {
+            return is_broker();
+        }
+        let sub_leases = self.usage.iter().filter(|usage| is_sub_lease(usage.lease)).count();
+        sub_leases > 0 && (sub_leases == self.usage.len() || is_broker())
+    }
+}
+
 /// A request about the holder's fallback slot on a shard. See [`LeaseReply::slot`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FallbackSlotRequest {

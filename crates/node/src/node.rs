@@ -52,6 +52,10 @@ const LEASE_RETURN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stopping node goes on as usual, so that sidecars that are stopped with all nodes can return their leases.
 const SHUTDOWN_DELAY: Duration = Duration::from_millis(250);
 
+/// How long a stopping broker waits for its sidecars' sub-leases, and how often it repeats their recall.
+const RECALL_TIMEOUT: Duration = Duration::from_millis(500);
+const RECALL_INTERVAL: Duration = Duration::from_millis(10);
+
 /// How long a decommissioned node reports not ready before it stops, so that probes notice.
 const DECOMMISSION_DELAY: Duration = Duration::from_secs(5);
 
@@ -419,16 +423,24 @@ impl Node {
         tracing::info!("this node was decommissioned and holds nothing any more: it stops");
         let delay_end = tokio::time::Instant::now() + DECOMMISSION_DELAY;
         // No recall reaches this node any more.
-        self.return_leases(delay_end).await;
+        if let Some(leases) = &self.leases {
+            leases.return_leases(delay_end).await;
+        }
         sleep_until(delay_end).await;
     }
 
-    /// Takes back what sidecars have leased from this node, and returns it with the rest.
-    async fn return_leases(&self, deadline: tokio::time::Instant) {
+    /// Recalls what sidecars have leased from this node until they have returned it. No other node could take it back.
+    async fn recall_sub_leases(&self) {
         let Some(leases) = &self.leases else { return };
-        leases.recall_sub_leases().into_iter().for_each(|recall| self.relay.send(recall));
-        if !leases.return_leases(deadline).await {
-            tracing::info!("not all tokens leased from other nodes were returned: the rest count as spent");
+        loop {
+            let recalls = leases.recall_sub_leases();
+            if recalls.is_empty() {
+                return;
+            }
+            for recall in recalls {
+                self.relay.send(recall);
+            }
+            tokio::time::sleep(RECALL_INTERVAL).await;
         }
     }
 
@@ -447,14 +459,18 @@ impl Node {
         self.events.record(clock::wall(), NewEvent::new(EventKind::Draining, text));
         self.report_draining();
         tokio::time::sleep(SHUTDOWN_DELAY.min(self.drain_timeout)).await;
+        let _ = timeout(RECALL_TIMEOUT.min(self.drain_timeout), self.recall_sub_leases()).await;
+        self.draining.cancel();
         let cluster = match &self.rule_store {
             RuleStore::Files(_) => None,
             RuleStore::Cluster { cluster, .. } => Some(cluster),
         };
         let return_deadline = || tokio::time::Instant::now() + LEASE_RETURN_TIMEOUT.min(self.drain_timeout);
-        // No other node could take back its sidecars' sub-leases, so they stay until now.
-        self.return_leases(return_deadline()).await;
-        self.draining.cancel();
+        if let Some(leases) = &self.leases
+            && !leases.return_leases(return_deadline()).await
+        {
+            tracing::info!("not all tokens leased from other nodes were returned: the rest count as spent");
+        }
         if let Some(cluster) = cluster {
             cluster.hand_over(LEADER_TRANSFER_TIMEOUT.min(self.drain_timeout)).await;
         }

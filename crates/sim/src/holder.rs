@@ -8,8 +8,8 @@ use std::rc::Rc;
 
 use leasehold_lease::recall::{Notice, RefillSpeed};
 use leasehold_lease::{
-    Answer, CheckOutcome, EdgeId, Event, LeaseBalance, LeaseReply, LeaseRequest, Outgoing, Settings, Spend,
-    SubLeaseOutcome, Ticket, Wallet,
+    Answer, CheckOutcome, EdgeId, Event, LeaseBalance, LeaseId, LeaseReply, LeaseRequest, Outgoing, Settings,
+    Spend, SubLeaseOutcome, Ticket, Wallet,
 };
 use leasehold_limit::RetryAfter;
 use leasehold_model::{BootTime, Key, Nanos, RequestId};
@@ -178,6 +178,10 @@ impl Holder {
             let spent = self.report(key, &before, ctx);
             ctx.checker.check_waiters_paid_for(key, from_owner, spent, self.passed - passed, ctx.now);
         }
+    }
+
+    pub(crate) fn has_sub_lease(&self, key: Key, lease: LeaseId) -> bool {
+        self.wallet.parent(key, lease).is_some()
     }
 
     /// Handles a child's lease request.

@@ -29,9 +29,11 @@ impl<L: Clone> Wallet<L> {
         self.run_due_work(key, now);
     }
 
-    /// Recalls every key that has sub-leases, and returns the recalls to pass on to the children.
+    /// Recalls the sub-leases of limits that refill slowly, and returns the recalls to pass on to the children. A faster limit
+    /// soon makes up for lost tokens, which costs it less than checks that wait for another region.
     pub fn recall_sub_leases(&mut self, now: BootTime) -> Vec<Notice> {
-        let with_children = self.keys.iter().filter(|(_, entry)| !entry.children.is_empty());
+        let with_children =
+            self.keys.iter().filter(|(_, entry)| entry.refills_slowly && !entry.children.is_empty());
         let keys: Vec<Key> = with_children.map(|(key, _)| *key).collect();
         keys.into_iter().flat_map(|key| self.recall(key, now)).collect()
     }

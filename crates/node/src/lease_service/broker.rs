@@ -2,7 +2,7 @@
 //! sidecars.
 //!
 //! Invariant: the route of a request never changes the number of tokens, because the owner charges them first on either
-//! route. If leadership moves to another region the route changes. A report that comes with a request for tokens takes
+//! route. If leadership moves to another region the route changes. A report that comes with a request for tokens then takes
 //! the new route and is ignored, so the remainder of its leases counts as spent at expiry.
 //!
 //! Only owners assign fallback slots, so those requests bypass the broker.

@@ -88,13 +88,8 @@ impl Planner<'_> {
             RequestKind::Lease(lease) => {
                 let RequestedLimit { spec, scope } = limit_at(self.limits, lease.limit)?.clone();
                 let ask = lease.by(self.edge);
-                // A request without demand goes to whoever granted its leases. With none it wants a fallback slot.
-                let is_for_broker = if ask.need == 0 && ask.want == 0 {
-                    ask.usage.iter().any(|usage| (self.has_sub_lease)(ask.key, usage.lease))
-                } else {
-                    (self.is_broker_for)(ask.key, scope)
-                };
-                if is_for_broker {
+                let is_sub_lease = |lease| (self.has_sub_lease)(ask.key, lease);
+                if ask.goes_to_broker(is_sub_lease, || (self.is_broker_for)(ask.key, scope)) {
                     Work::SubLease(SubLeaseRequest { id, spec, ask, settled })
                 } else {
                     Work::Apply(Batch::of_lease(id, spec, ask, settled))

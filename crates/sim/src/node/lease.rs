@@ -37,7 +37,7 @@ impl Node {
         self.lease_refusals.retain(|id, _| id.session != settled.session || id.seq >= settled.below);
         if let Some(&refusal) = self.lease_refusals.get(&id) {
             self.lease_done(edge, id, Some(Reply::Leased(refusal)), ctx);
-        } else if is_cross_region {
+        } else if ask.goes_to_broker(|lease| self.broker.has_sub_lease(ask.key, lease), || is_cross_region) {
             let now = self.boot_time(ctx);
             let mut output = HolderOutput::default();
             self.broker.handle_child_request((edge, id), ask, spec, now, &mut output, ctx);

@@ -111,6 +111,15 @@ fn a_return_goes_to_whoever_granted_the_lease_wherever_the_owner_is_now() {
 }
 
 #[test]
+fn a_return_of_both_kinds_of_lease_takes_the_route_of_the_newer_one() {
+    let usage = [SUB_LEASE, LeaseId(2)].map(|lease| Usage { lease, spent_total: 1, returned_total: 9 });
+    for low in [0, BROKERED] {
+        let work = planned(RequestKind::Lease(RequestedLease { usage: usage.into(), ..lease(low, 0, 0) }));
+        assert_eq!(matches!(work, Some(Work::SubLease(_))), low == BROKERED, "{work:?}");
+    }
+}
+
+#[test]
 fn a_broker_takes_all_lease_requests_but_those_for_a_fallback_slot() {
     let usage = vec![Usage { lease: SUB_LEASE, spent_total: 1, returned_total: 0 }];
     for request in [lease(BROKERED, 0, 5), RequestedLease { usage, ..lease(BROKERED, 0, 0) }] {
