@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use leasehold_decide::{Authority, LeaseSettings, LocalReply, Proposal, ProposalReply, ProposeError};
 use leasehold_lease::recall::Notice;
-use leasehold_lease::{CellHandle, KeyCell, LeaseId, LeaseReply, Settings as WalletSettings};
+use leasehold_lease::{CellHandle, KeyCell, LeaseId, LeaseReply, LeaseRequest, Settings as WalletSettings};
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Limit, Operation};
 use leasehold_model::future::box_in_place;
@@ -140,6 +140,11 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// Whether this holder has granted that sub-lease, and still awaits reports of it.
     pub fn has_sub_lease(&self, key: Key, sub_lease: LeaseId) -> bool {
         self.holder.has_sub_lease(key, sub_lease)
+    }
+
+    /// Applies the usage reports of a child's request that somebody else answers.
+    pub fn apply_child_report(&self, report: &LeaseRequest) {
+        self.holder.apply_child_report(report);
     }
 
     /// Recalls the sub-leases of limits that refill slowly, and returns the notices to pass on to the children.

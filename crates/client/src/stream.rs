@@ -114,7 +114,7 @@ impl NodeStream {
     /// Without an address, or outside a tokio runtime.
     #[must_use]
     pub fn open(config: StreamConfig) -> Self {
-        let network = Box::new(Grpc::new(config.credentials.clone()));
+        let network = Box::new(Grpc::new(&config));
         Self::open_on(config, network)
     }
 
@@ -254,18 +254,19 @@ impl NodeStream {
 impl Shared {
     /// Queues a request, or fails it as overloaded if the queue is full or closed.
     fn enqueue(&self, id: Option<RequestId>, operation: Operation, deadline: Instant, responder: Responder) {
-        let is_closed = if operation.is_rollback() { self.stop.is_cancelled() } else { self.is_closed() };
         let trace = leasehold_observe::trace::current();
+        // Read under the lock, or a stream that ends meanwhile would leave the request without an answer.
+        let mut pending = self.pending.lock();
+        let is_closed = if operation.is_rollback() { self.stop.is_cancelled() } else { self.is_closed() };
         let refused = if is_closed {
             Err(responder)
         } else {
-            let mut pending = self.pending.lock();
-            let queued = pending.enqueue(id, operation, trace, (Instant::now(), deadline), responder);
-            if pending.timer_is_late() {
-                self.earlier_deadline.notify_one();
-            }
-            queued
+            pending.enqueue(id, operation, trace, (Instant::now(), deadline), responder)
         };
+        if pending.timer_is_late() {
+            self.earlier_deadline.notify_one();
+        }
+        drop(pending);
         if let Err(responder) = refused {
             responder.respond(Outcome::Unanswered(UndecidedReason::Overloaded));
         }

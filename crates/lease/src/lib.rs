@@ -34,7 +34,7 @@ pub use cells::{CellHandle, Cells};
 pub use ledger::{Ledger, LedgerOutcome};
 pub use protocol::{
     DRIFT_PER_MILLE, EdgeId, FallbackSlotRequest, LIFETIME_DEFAULT, LIFETIME_MAX, LIFETIME_MIN, LeaseId,
-    LeaseReply, LeaseRequest, MilliRate, SLOT_LIFETIME, Usage, edge_lifetime, owner_lifetime,
+    LeaseReply, LeaseRequest, LeaseRoute, MilliRate, SLOT_LIFETIME, Usage, edge_lifetime, owner_lifetime,
 };
 pub use wallet::{
     Answer, CheckOutcome, Event, LeaseBalance, Outgoing, Settings, SubLeaseOutcome, Ticket, TokenSource,

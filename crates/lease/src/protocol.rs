@@ -56,19 +56,37 @@ pub struct LeaseRequest {
     pub slot: FallbackSlotRequest,
 }
 
+/// Where a node that can be a broker sends a [`LeaseRequest`]: to its own wallet, or to the owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseRoute {
+    /// Whether the wallet answers the request.
+    pub is_brokered: bool,
+    /// The request's reports on leases that the other one has granted, as a request for that one.
+    pub other_reports: Option<LeaseRequest>,
+}
+
 impl LeaseRequest {
-    /// Whether a node passes this to its own wallet instead of the owner. A mere report goes to whoever granted all its
-    /// leases, and a request for a fallback slot alone to the owner. The rest follows `is_broker`.
-    pub fn goes_to_broker(
+    /// A request for tokens follows `is_broker`, and a mere report goes to whoever granted all its leases, or else to the owner.
+    pub fn route(
         &self,
         is_sub_lease: impl Fn(LeaseId) -> bool,
         is_broker: impl FnOnce() -> bool,
-    ) -> bool {
-        if self.need > 0 || self.want > 0 {
-            return is_broker();
-        }
-        let sub_leases = self.usage.iter().filter(|usage| is_sub_lease(usage.lease)).count();
-        sub_leases > 0 && (sub_leases == self.usage.len() || is_broker())
+    ) -> LeaseRoute {
+        let (of_broker, of_owner): (Vec<_>, Vec<_>) =
+            self.usage.iter().partition(|usage| is_sub_lease(usage.lease));
+        let wants_tokens = self.need > 0 || self.want > 0;
+        let is_brokered =
+            if wants_tokens { is_broker() } else { of_owner.is_empty() && !of_broker.is_empty() };
+        let usage = if is_brokered { of_owner } else { of_broker };
+        let other_reports = (!usage.is_empty()).then_some(Self {
+            need: 0,
+            want: 0,
+            rate: MilliRate(0),
+            usage,
+            slot: FallbackSlotRequest::NONE,
+            ..*self
+        });
+        LeaseRoute { is_brokered, other_reports }
     }
 }
 
@@ -141,4 +159,51 @@ pub const fn owner_lifetime(lifetime: Nanos) -> Nanos {
 /// Twice the drift over a lifetime, rounded up.
 const fn margin(lifetime: Nanos) -> u64 {
     (lifetime.0 / 1_000 + 1).saturating_mul(2 * DRIFT_PER_MILLE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SUB_LEASE: u64 = 1;
+    const LEASE: u64 = 2;
+
+    /// Whether it is brokered, and the leases that are reported to the other one.
+    fn route(want: u64, leases: &[u64], is_broker: bool) -> (bool, Vec<u64>) {
+        let usage = leases.iter().map(|&id| Usage { lease: LeaseId(id), spent_total: 1, returned_total: 9 });
+        let request = LeaseRequest {
+            edge: EdgeId(5),
+            key: Key::MIN,
+            need: want / 2,
+            want,
+            rate: MilliRate(7),
+            lifetime: LIFETIME_DEFAULT,
+            usage: usage.collect(),
+            slot: FallbackSlotRequest::ANY,
+        };
+        let LeaseRoute { is_brokered, other_reports } = request.route(|id| id.0 == SUB_LEASE, || is_broker);
+        assert!(other_reports.iter().all(|other| other.need == 0 && other.want == 0));
+        (
+            is_brokered,
+            other_reports.iter().flat_map(|other| &other.usage).map(|usage| usage.lease.0).collect(),
+        )
+    }
+
+    #[test]
+    fn tokens_come_by_the_current_route_and_every_report_reaches_its_grantor() {
+        assert_eq!(route(10, &[SUB_LEASE], true), (true, vec![]));
+        assert_eq!(route(10, &[LEASE], false), (false, vec![]));
+        assert_eq!(route(10, &[SUB_LEASE, LEASE], true), (true, vec![LEASE]));
+        assert_eq!(route(10, &[SUB_LEASE, LEASE], false), (false, vec![SUB_LEASE]));
+    }
+
+    #[test]
+    fn a_request_without_tokens_goes_to_the_owner_unless_it_only_reports_sub_leases() {
+        for is_broker in [false, true] {
+            assert_eq!(route(0, &[SUB_LEASE], is_broker), (true, vec![]));
+            assert_eq!(route(0, &[SUB_LEASE, LEASE], is_broker), (false, vec![SUB_LEASE]));
+            assert_eq!(route(0, &[LEASE], is_broker), (false, vec![]));
+            assert_eq!(route(0, &[], is_broker), (false, vec![]));
+        }
+    }
 }

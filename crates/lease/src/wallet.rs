@@ -358,6 +358,13 @@ impl<L: Clone> Wallet<L> {
         outcome
     }
 
+    /// As a broker, applies the usage reports of a child's request that somebody else answers.
+    pub fn handle_child_report(&mut self, report: &LeaseRequest, now: BootTime) {
+        let Some(entry) = self.keys.get_mut(&report.key) else { return };
+        entry.apply_child_report(report, &mut self.shared, now);
+        self.run_due_work(report.key, now);
+    }
+
     fn sub_lease(
         &mut self,
         id: RequestId,

@@ -26,7 +26,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use leasehold_decide::TopKeys;
 use leasehold_model::NodeId;
-use leasehold_wire::lease::{NOT_READY_HEADER, RETRY_WINDOW_HEADER};
+use leasehold_wire::lease::{NOT_READY_HEADER, REGION_HEADER, RETRY_WINDOW_HEADER};
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::proto::leasehold::v1::lease_service_server;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -38,7 +38,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::rules::RulesInForce;
 use allowed_domains::AllowedDomains;
 pub(crate) use broker::Broker;
-use handshake::Handshake;
+use handshake::{Handshake, Sidecar};
 pub(crate) use meters::SidecarStreamMeters;
 pub(crate) use names::{EdgeNames, printable_name};
 pub use owners::{HomeShards, Owners};
@@ -135,8 +135,8 @@ impl<O: Owners> LeaseService<O> {
         Self(Arc::new(Shared {
             node_info,
             owners,
+            relay: Arc::new(Relay::new(broker.as_ref().map(|broker| Arc::clone(&broker.leases)))),
             broker,
-            relay: Arc::default(),
             rule_pacer: RulePacer::default(),
             leaders: watch::Sender::default(),
             became_slow: watch::Sender::default(),
@@ -159,9 +159,9 @@ impl<O: Owners> LeaseService<O> {
 
     /// Passes the owners' notices on to lease holders until `stop`.
     pub(crate) async fn relay_notices(self, stop: CancellationToken) {
-        let Shared { owners, broker, relay, .. } = &*self.0;
+        let Shared { owners, relay, .. } = &*self.0;
         if let Some(Some(notices)) = stop.run_until_cancelled(owners.notices()).await {
-            stop.run_until_cancelled(relay.run(notices, broker.as_ref())).await;
+            stop.run_until_cancelled(relay.run(notices)).await;
         }
     }
 
@@ -171,6 +171,7 @@ impl<O: Owners> LeaseService<O> {
         while stop.run_until_cancelled(tokio::time::sleep(LEADERS_INTERVAL)).await.is_some() {
             let (is_slow, is_ready) = (self.0.owners.is_slow(), self.0.owners.is_ready());
             if is_slow && !was_slow {
+                self.0.relay.recall_sub_leases().await;
                 self.0.became_slow.send_replace(());
             }
             if was_ready && !is_ready {
@@ -194,9 +195,13 @@ impl<O: Owners> LeaseService<O> {
             return Err(Status::unavailable("the node is at its limit on sidecars; try another one"));
         };
         let (responses, received) = mpsc::channel(MESSAGES_WAITING_MAX);
-        let (_, extensions, requests) = request.into_parts();
-        let allowed_domains = AllowedDomains::of(extensions.get());
-        let handshake = Handshake::new(Arc::clone(&self.0), allowed_domains, requests, responses);
+        let (headers, extensions, requests) = request.into_parts();
+        let region = headers.get_bin(REGION_HEADER).and_then(|region| region.to_bytes().ok());
+        let sidecar = Sidecar {
+            allowed_domains: AllowedDomains::of(extensions.get()),
+            is_remote: region.is_some_and(|region| region != self.0.node_info.region),
+        };
+        let handshake = Handshake::new(Arc::clone(&self.0), sidecar, requests, responses);
         leasehold_task::spawn(async { leasehold_task::repolling(pin!(handshake.run(permit))).await });
         let mut response = Response::new(ReceiverStream::new(received));
         let retry_window = self.0.rules.history.retry_window().get();

@@ -52,10 +52,6 @@ const LEASE_RETURN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stopping node goes on as usual, so that sidecars that are stopped with all nodes can return their leases.
 const SHUTDOWN_DELAY: Duration = Duration::from_millis(250);
 
-/// How long a stopping broker waits for its sidecars' sub-leases, and how often it repeats their recall.
-const RECALL_TIMEOUT: Duration = Duration::from_millis(500);
-const RECALL_INTERVAL: Duration = Duration::from_millis(10);
-
 /// How long a decommissioned node reports not ready before it stops, so that probes notice.
 const DECOMMISSION_DELAY: Duration = Duration::from_secs(5);
 
@@ -429,21 +425,6 @@ impl Node {
         sleep_until(delay_end).await;
     }
 
-    /// Recalls what sidecars have leased from this node until they have returned it. No other node could take it back.
-    async fn recall_sub_leases(&self) {
-        let Some(leases) = &self.leases else { return };
-        loop {
-            let recalls = leases.recall_sub_leases();
-            if recalls.is_empty() {
-                return;
-            }
-            for recall in recalls {
-                self.relay.send(recall);
-            }
-            tokio::time::sleep(RECALL_INTERVAL).await;
-        }
-    }
-
     /// Reports not ready from now on, and goes on serving. [`Self::drain`] begins with this.
     pub fn report_draining(&self) {
         self.readiness_gate.drain();
@@ -459,7 +440,7 @@ impl Node {
         self.events.record(clock::wall(), NewEvent::new(EventKind::Draining, text));
         self.report_draining();
         tokio::time::sleep(SHUTDOWN_DELAY.min(self.drain_timeout)).await;
-        let _ = timeout(RECALL_TIMEOUT.min(self.drain_timeout), self.recall_sub_leases()).await;
+        let _ = timeout(self.drain_timeout, self.relay.recall_sub_leases()).await;
         self.draining.cancel();
         let cluster = match &self.rule_store {
             RuleStore::Files(_) => None,

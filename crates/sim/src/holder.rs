@@ -184,6 +184,10 @@ impl Holder {
         self.wallet.parent(key, lease).is_some()
     }
 
+    pub(crate) fn handle_child_report(&mut self, reports: &LeaseRequest, now: BootTime) {
+        self.wallet.handle_child_report(reports, now);
+    }
+
     /// Handles a child's lease request.
     pub(crate) fn handle_child_request(
         &mut self,

@@ -1961,6 +1961,7 @@ pub mod lease_service_client {
         /// names the invalid field. RESOURCE_EXHAUSTED means more than Welcome.asks_max requests are in flight. UNAVAILABLE means
         /// try another node. A node that is not ready sets the response header `leasehold-not-ready`, and may have old rules or none.
         /// The response header `leasehold-retry-window-seconds` says how long the node remembers a request id. Older nodes omit it.
+        /// A sidecar may send its region in the request header `leasehold-region-bin`. A node of another region does not sub-lease to it.
         pub async fn lease(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::LeaseRequest>,
@@ -2012,6 +2013,7 @@ pub mod lease_service_server {
         /// names the invalid field. RESOURCE_EXHAUSTED means more than Welcome.asks_max requests are in flight. UNAVAILABLE means
         /// try another node. A node that is not ready sets the response header `leasehold-not-ready`, and may have old rules or none.
         /// The response header `leasehold-retry-window-seconds` says how long the node remembers a request id. Older nodes omit it.
+        /// A sidecar may send its region in the request header `leasehold-region-bin`. A node of another region does not sub-lease to it.
         async fn lease(
             &self,
             request: tonic::Request<tonic::Streaming<super::LeaseRequest>>,

@@ -42,6 +42,8 @@ pub const COPIES_LEVEL: u32 = 4;
 pub const NOT_READY_HEADER: &str = "leasehold-not-ready";
 /// A response header of every stream: the node's retry window in seconds. Older nodes omit it.
 pub const RETRY_WINDOW_HEADER: &str = "leasehold-retry-window-seconds";
+/// A request header of a stream: the sidecar's own region, if it is configured. Older sidecars omit it.
+pub const REGION_HEADER: &str = "leasehold-region-bin";
 /// Ends the bytes of a replicated [`ShareMap`]. No region has this index.
 const REPLICATED: u8 = u8::MAX;
 

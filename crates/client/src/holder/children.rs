@@ -60,6 +60,11 @@ impl<U: Upstream> Holder<U> {
         self.stripes[Self::stripe_of(key)].lock().wallet.parent(key, sub_lease).is_some()
     }
 
+    pub(crate) fn apply_child_report(&self, report: &LeaseRequest) {
+        let now = self.now();
+        self.with_stripe_of(report.key, now, |state| state.wallet.handle_child_report(report, now));
+    }
+
     pub(crate) fn recall_sub_leases(&self) -> Vec<Notice> {
         let now = self.now();
         let recall = |stripe| self.with_stripe(stripe, now, |state| state.wallet.recall_sub_leases(now));

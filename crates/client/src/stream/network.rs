@@ -8,13 +8,14 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use leasehold_identity::Credentials;
 use leasehold_task::Resolver;
-use leasehold_wire::lease::RESPONSE_BYTES_MAX;
+use leasehold_wire::lease::{REGION_HEADER, RESPONSE_BYTES_MAX};
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::proto::leasehold::v1::lease_service_client::LeaseServiceClient;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Response, Status};
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Response, Status};
 
-use super::Address;
+use super::{Address, StreamConfig};
 
 /// The messages to a node.
 pub type Requests = ReceiverStream<proto::LeaseRequest>;
@@ -47,12 +48,17 @@ pub enum OpenError {
 #[derive(Debug)]
 pub(super) struct Grpc {
     credentials: Option<Credentials>,
+    region: Option<String>,
     resolver: Resolver,
 }
 
 impl Grpc {
-    pub(super) fn new(credentials: Option<Credentials>) -> Self {
-        Self { credentials, resolver: Resolver::default() }
+    pub(super) fn new(config: &StreamConfig) -> Self {
+        Self {
+            credentials: config.credentials.clone(),
+            region: config.region.clone(),
+            resolver: Resolver::default(),
+        }
     }
 }
 
@@ -66,7 +72,13 @@ impl Network for Grpc {
             let channel = address.channel(&self.resolver, self.credentials.as_ref()).await;
             let channel = channel.map_err(|error| OpenError::Connect(error.into()))?;
             let mut client = LeaseServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-            Ok(client.lease(requests).await.map_err(OpenError::Status)?.map(|responses| responses.boxed()))
+            let mut request = Request::new(requests);
+            if let Some(region) = &self.region {
+                request
+                    .metadata_mut()
+                    .insert_bin(REGION_HEADER, MetadataValue::from_bytes(region.as_bytes()));
+            }
+            Ok(client.lease(request).await.map_err(OpenError::Status)?.map(|responses| responses.boxed()))
         })
     }
 

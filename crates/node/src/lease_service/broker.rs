@@ -2,8 +2,7 @@
 //! sidecars.
 //!
 //! Invariant: the route of a request never changes the number of tokens, because the owner charges them first on either
-//! route. If leadership moves to another region the route changes. A report that comes with a request for tokens then takes
-//! the new route and is ignored, so the remainder of its leases counts as spent at expiry.
+//! route. If leadership moves to another region the route changes, but each usage report still reaches whoever granted its lease.
 //!
 //! Only owners assign fallback slots, so those requests bypass the broker.
 
@@ -12,15 +11,16 @@ use std::sync::Arc;
 use leasehold_client::{LeaseError, UpstreamRequest};
 use leasehold_cluster::{Cluster, Phase};
 use leasehold_decide::LeaseSettings;
-use leasehold_lease::recall::Notice;
-use leasehold_lease::{LeaseId, LeaseRequest};
+use leasehold_lease::LeaseRoute;
 use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
-use leasehold_model::{Key, RequestId};
-use leasehold_shard::{LimitSpec, Settled};
+use leasehold_model::Key;
+use leasehold_shard::Batch;
 use leasehold_wire::lease::{Outcome, UndecidedReason};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::TIMEOUT_MAX;
+use super::plan::LeaseWork;
 use crate::authority::{ClusterAuthority, NodeLeases};
 
 /// A placeholder: the wallet passes a rule's lease settings along with each request, but the
@@ -34,21 +34,10 @@ const UNUSED_SETTINGS: LeaseSettings = LeaseSettings {
     edges: 0,
 };
 
-/// A sidecar's request for a sub-lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SubLeaseRequest {
-    /// The idempotency key.
-    pub(super) id: RequestId,
-    pub(super) spec: LimitSpec,
-    pub(super) ask: LeaseRequest,
-    /// For the owner, should the broker have no room.
-    pub(super) settled: Option<Settled>,
-}
-
 /// Serves sidecars' lease requests for remote counters from the node's own leases.
 #[derive(Debug)]
 pub(crate) struct Broker {
-    leases: Arc<NodeLeases>,
+    pub(super) leases: Arc<NodeLeases>,
     cluster: Cluster,
     phase: watch::Receiver<Phase>,
     /// This node's region. If it is empty, no owner counts as remote.
@@ -73,35 +62,38 @@ impl Broker {
         Some(!region.is_empty() && **region != *self.region)
     }
 
-    /// Whether lease requests for this counter are answered here rather than by its owner.
-    pub(super) fn is_broker_for(&self, key: Key, scope: Scope) -> bool {
-        scope == Scope::Global && !self.region.is_empty() && self.is_remote(key) == Some(true)
-    }
-
-    pub(super) fn has_sub_lease(&self, key: Key, lease: LeaseId) -> bool {
-        self.leases.has_sub_lease(key, lease)
-    }
-
-    /// Answers a lease request by `deadline`. A retry gets the same grant. `None`: the broker is full or stopping.
-    pub(super) async fn sub_lease(&self, request: SubLeaseRequest, deadline: Instant) -> Option<Outcome> {
-        let SubLeaseRequest { id, spec, ask, .. } = request;
-        let ask = UpstreamRequest { id, spec: Arc::new(spec), terms: UNUSED_SETTINGS, ask };
-        Some(match self.leases.try_sub_lease(ask, deadline).await? {
+    /// Answers a lease request by `deadline`, and gives a retry the same grant. `None`: the owner must answer what is left of it.
+    pub(super) async fn serve(&self, lease: &mut LeaseWork, deadline: Instant) -> Option<Outcome> {
+        let key = lease.ask.key;
+        let is_broker =
+            || lease.may_sub_lease && !self.region.is_empty() && self.is_remote(key) == Some(true);
+        let LeaseRoute { is_brokered, other_reports } =
+            lease.ask.route(|id| self.leases.has_sub_lease(key, id), is_broker);
+        if !is_brokered {
+            other_reports.inspect(|reports| self.leases.apply_child_report(reports));
+            return None;
+        }
+        if let Some(reports) = other_reports {
+            // The sidecar's tokens do not wait for the other region.
+            let (cluster, batch) =
+                (self.cluster.clone(), Batch::of_lease(lease.id, lease.spec.clone(), reports, None));
+            leasehold_task::spawn(
+                async move { drop(cluster.propose(batch, Instant::now() + TIMEOUT_MAX).await) },
+            );
+        }
+        let (spec, ask) = (Arc::new(lease.spec.clone()), lease.ask.clone());
+        let request = UpstreamRequest { id: lease.id, spec, terms: UNUSED_SETTINGS, ask };
+        let Some(result) = self.leases.try_sub_lease(request, deadline).await else {
+            // This broker is full or stopping. The owner only charges the waiting checks.
+            (lease.ask.want, lease.ask.usage) = (lease.ask.need, Vec::new());
+            return None;
+        };
+        Some(match result {
             // `slot_parts: 1`: the holder gets the whole share of its fallback slot.
             Ok(leased) => Outcome::Leased { leased, slot_parts: 1 },
             Err(LeaseError::Unreachable) => Outcome::Unanswered(UndecidedReason::Unreachable),
             Err(LeaseError::Overloaded) => Outcome::Unanswered(UndecidedReason::Overloaded),
             Err(LeaseError::Refused(refusal)) => Outcome::Refused(refusal),
         })
-    }
-
-    /// Applies a notice to the node's own leases, and returns the recalls of their sub-leases.
-    pub(super) fn notify(&self, notice: Notice) -> Vec<Notice> {
-        self.leases.notify(notice)
-    }
-
-    /// Records that a session will retry no request below a sequence number.
-    pub(super) fn acknowledge(&self, settled: Settled) {
-        self.leases.child_settled(settled);
     }
 }

@@ -22,10 +22,18 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the final status of a stream may wait to be written.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// What a node knows of a sidecar from its certificate and headers.
+#[derive(Default)]
+pub(super) struct Sidecar {
+    pub(super) allowed_domains: AllowedDomains,
+    /// It belongs to another region, and leaves as soon as a node there answers.
+    pub(super) is_remote: bool,
+}
+
 /// A new sidecar stream, before its `Hello` has arrived.
 pub(super) struct Handshake<O> {
     shared: Arc<Shared<O>>,
-    allowed_domains: AllowedDomains,
+    sidecar: Sidecar,
     requests: Requests,
     responses: Responses,
 }
@@ -33,11 +41,11 @@ pub(super) struct Handshake<O> {
 impl<O: Owners> Handshake<O> {
     pub(super) const fn new(
         shared: Arc<Shared<O>>,
-        allowed_domains: AllowedDomains,
+        sidecar: Sidecar,
         requests: Requests,
         responses: Responses,
     ) -> Self {
-        Self { shared, allowed_domains, requests, responses }
+        Self { shared, sidecar, requests, responses }
     }
 
     /// Serves the stream to its end. `permit` counts it against the node's bound on streams.
@@ -88,12 +96,8 @@ impl<O: Owners> Handshake<O> {
         if self.responses.send(Ok(welcome.into())).await.is_err() {
             return Ok(());
         }
-        let mut stream = SidecarStream::new(
-            Arc::clone(&self.shared),
-            std::mem::take(&mut self.allowed_domains),
-            hello,
-            role,
-        );
+        let mut stream =
+            SidecarStream::new(Arc::clone(&self.shared), std::mem::take(&mut self.sidecar), hello, role);
         stream.run(&mut self.requests, &self.responses).await
     }
 }

@@ -2,13 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_lease::{EdgeId, LeaseId};
+use leasehold_lease::{EdgeId, LeaseRequest};
 use leasehold_limit::rules::{RuleBook, Scope};
-use leasehold_model::{Key, RequestId, RulesVersion};
+use leasehold_model::{RequestId, RulesVersion};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refund, Reset, Settled, limit_index};
 use leasehold_wire::lease::{BatchedRequest, RequestKind, RequestedLimit};
-
-use super::broker::SubLeaseRequest;
 
 /// Sessions that one stream remembers. A sidecar has one for each lock stripe of its wallet, and
 /// starts another whenever it loses a stream. At the bound all are forgotten, and those in use are
@@ -21,8 +19,25 @@ pub(super) enum Work {
     /// Apply a batch of one command.
     Apply(Batch),
     Preview(Vec<LimitSpec>, Acquire),
-    /// Sub-lease from the node's own leases.
-    SubLease(SubLeaseRequest),
+    Lease(LeaseWork),
+}
+
+/// A lease request, for the node's broker or else the owner.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct LeaseWork {
+    /// The idempotency key.
+    pub(super) id: RequestId,
+    pub(super) spec: LimitSpec,
+    pub(super) ask: LeaseRequest,
+    settled: Option<Settled>,
+    /// Whether a broker may grant it, should the owner be in another region.
+    pub(super) may_sub_lease: bool,
+}
+
+impl LeaseWork {
+    pub(super) fn into_batch(self) -> Batch {
+        Batch::of_lease(self.id, self.spec, self.ask, self.settled)
+    }
 }
 
 /// Plans the requests of one message.
@@ -32,8 +47,8 @@ pub(super) struct Planner<'a> {
     pub(super) sessions: &'a SettledSessions,
     /// Whether sidecars may reset counters.
     pub(super) allows_reset: bool,
-    pub(super) is_broker_for: &'a dyn Fn(Key, Scope) -> bool,
-    pub(super) has_sub_lease: &'a dyn Fn(Key, LeaseId) -> bool,
+    /// Whether the sidecar belongs to another region. It could not return sub-leases there.
+    pub(super) is_remote: bool,
 }
 
 /// For each session, the sequence number below which the sidecar will retry nothing.
@@ -77,23 +92,13 @@ impl Planner<'_> {
     pub(super) fn plan(&self, id: RequestId, request: RequestKind) -> Option<Work> {
         let settled = self.sessions.of(id.session);
         let apply = |limits, command| {
-            Work::Apply(Batch {
-                limits,
-                commands: vec![command],
-                settled: settled.into_iter().collect(),
-                bounds: None,
-            })
+            Work::Apply(Batch { settled: settled.into_iter().collect(), ..Batch::of(limits, command) })
         };
         Some(match request {
             RequestKind::Lease(lease) => {
                 let RequestedLimit { spec, scope } = limit_at(self.limits, lease.limit)?.clone();
-                let ask = lease.by(self.edge);
-                let is_sub_lease = |lease| (self.has_sub_lease)(ask.key, lease);
-                if ask.goes_to_broker(is_sub_lease, || (self.is_broker_for)(ask.key, scope)) {
-                    Work::SubLease(SubLeaseRequest { id, spec, ask, settled })
-                } else {
-                    Work::Apply(Batch::of_lease(id, spec, ask, settled))
-                }
+                let may_sub_lease = scope == Scope::Global && !self.is_remote;
+                Work::Lease(LeaseWork { id, spec, ask: lease.by(self.edge), settled, may_sub_lease })
             }
             RequestKind::Acquire(mut demands) => apply(
                 self.own_limits(&mut demands)?,

@@ -4,6 +4,7 @@
 //! Invariant: a recall goes to its holder only. A sidecar that does not read loses its own notices and delays nobody.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_lease::EdgeId;
@@ -11,9 +12,9 @@ use leasehold_lease::recall::Notice;
 use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Broker;
+use crate::authority::NodeLeases;
 
 /// Notices in each queue here, and so in one message. A credit lost beyond it leaves a cached denial to expire.
 pub(super) const NOTICES_MAX: usize = 4 << 10;
@@ -21,10 +22,18 @@ pub(super) const NOTICES_MAX: usize = 4 << 10;
 const REPEAT_AFTER: Duration = Duration::from_millis(400);
 /// How long a credit is kept for sidecars that reconnect: as long as they cache a denial.
 const REPLAY_FOR: Duration = Duration::from_secs(60);
+/// How long a broker waits for the sub-leases of sidecars that must leave it.
+const RECALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// It repeats their recall this often, which also keeps their keys from being leased again.
+const RECALL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The notice queues of connected sidecars, and the recent credits.
 #[derive(Debug, Default)]
-pub(crate) struct Relay(Mutex<Subscribers>);
+pub(crate) struct Relay {
+    subscribers: Mutex<Subscribers>,
+    /// The node's own leases, if it is a broker.
+    leases: Option<Arc<NodeLeases>>,
+}
 
 #[derive(Debug, Default)]
 struct Subscribers {
@@ -35,10 +44,14 @@ struct Subscribers {
 }
 
 impl Relay {
+    pub(super) fn new(leases: Option<Arc<NodeLeases>>) -> Self {
+        Self { leases, ..Self::default() }
+    }
+
     /// The notices for a sidecar, beginning with the credits that it may have missed.
     pub(super) fn subscribe(&self, edge: EdgeId) -> mpsc::Receiver<Notice> {
         let (sender, receiver) = mpsc::channel(NOTICES_MAX);
-        let mut subscribers = self.0.lock();
+        let mut subscribers = self.subscribers.lock();
         for &(_, credit) in subscribers.credits.iter().filter(|(at, _)| at.elapsed() < REPLAY_FOR) {
             let _ = sender.try_send(credit);
         }
@@ -51,7 +64,7 @@ impl Relay {
     }
 
     /// Relays until the owners are gone.
-    pub(super) async fn run(&self, mut notices: broadcast::Receiver<Notice>, broker: Option<&Broker>) {
+    pub(super) async fn run(&self, mut notices: broadcast::Receiver<Notice>) {
         let mut repeats = VecDeque::<(Instant, Notice)>::new();
         loop {
             let due = repeats.front().map(|&(due, _)| due);
@@ -60,7 +73,7 @@ impl Relay {
                 received = notices.recv() => match received {
                     Ok(credit @ Notice::Credit { .. }) => {
                         push(&mut repeats, (Instant::now() + REPEAT_AFTER, credit));
-                        push(&mut self.0.lock().credits, (Instant::now(), credit));
+                        push(&mut self.subscribers.lock().credits, (Instant::now(), credit));
                         credit
                     }
                     Ok(recall @ Notice::Recall { .. }) => recall,
@@ -75,13 +88,27 @@ impl Relay {
                 }
             };
             // Notify the broker first, or its sidecars could fetch the stale denial from it again.
-            let recalls = broker.map_or_else(Vec::new, |broker| broker.notify(notice));
+            let recalls = self.leases.as_ref().map_or_else(Vec::new, |leases| leases.notify(notice));
             recalls.into_iter().chain([notice]).for_each(|notice| self.send(notice));
         }
     }
 
-    pub(crate) fn send(&self, notice: Notice) {
-        let subscribers = self.0.lock();
+    /// Takes back the sub-leases of slow limits before sidecars are sent away, because no other node could credit them.
+    pub(crate) async fn recall_sub_leases(&self) {
+        let Some(leases) = &self.leases else { return };
+        let deadline = Instant::now() + RECALL_TIMEOUT;
+        while Instant::now() < deadline {
+            let recalls = leases.recall_sub_leases();
+            if recalls.is_empty() {
+                return;
+            }
+            recalls.into_iter().for_each(|recall| self.send(recall));
+            sleep(RECALL_INTERVAL).await;
+        }
+    }
+
+    fn send(&self, notice: Notice) {
+        let subscribers = self.subscribers.lock();
         let recipients = match notice {
             Notice::Recall { holder, .. } => subscribers.edges.range(holder..=holder),
             Notice::Credit { .. } => subscribers.edges.range(..),
@@ -116,7 +143,7 @@ mod tests {
             (Notice::Recall { key: Key::MIN, holder: EdgeId(1) }, Notice::Credit { key_high: 7 });
         owner.send(recall).unwrap();
         owner.send(credit).unwrap();
-        tokio::time::timeout(Duration::from_secs(1), relay.run(notices, None)).await.unwrap_err();
+        tokio::time::timeout(Duration::from_secs(1), relay.run(notices)).await.unwrap_err();
         let all =
             |mut queue: mpsc::Receiver<_>| std::iter::from_fn(|| queue.try_recv().ok()).collect::<Vec<_>>();
         assert_eq!(all(holder), [recall, credit, credit]);

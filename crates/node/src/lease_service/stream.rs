@@ -13,11 +13,11 @@ use futures_util::future::{BoxFuture, Fuse, FusedFuture as _};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use leasehold_decide::{ProposeError, Region, top_keys};
+use leasehold_lease::EdgeId;
 use leasehold_lease::recall::Notice;
-use leasehold_lease::{EdgeId, LeaseRequest};
 use leasehold_model::NodeId;
 use leasehold_model::future::box_in_place;
-use leasehold_shard::{Batch, Refusal, Reply};
+use leasehold_shard::{Refusal, Reply};
 use leasehold_wire::lease::{
     Answer, BatchedRequest, COPIES_LEVEL, DIRECT_LEVEL, Hello, KeySample, LeaseProtoError, Outcome,
     RequestBatch, RequestKind, SHARES_LEVEL, StreamRequest, StreamResponse, UndecidedReason,
@@ -32,9 +32,8 @@ use tracing::Instrument as _;
 use crate::clock;
 
 use super::allowed_domains::{AllowedDomains, Forbidden};
-use super::broker::SubLeaseRequest;
 use super::events::{self, Event};
-use super::handshake::welcome;
+use super::handshake::{Sidecar, welcome};
 use super::plan::{Planner, SettledSessions, Work, as_single_counter_check};
 use super::redirector::Redirector;
 use super::relay::NOTICES_MAX;
@@ -67,6 +66,8 @@ pub(super) fn malformed(error: LeaseProtoError) -> Status {
 pub(super) struct SidecarStream<O> {
     shared: Arc<Shared<O>>,
     allowed_domains: AllowedDomains,
+    /// The sidecar belongs to another region.
+    is_remote: bool,
     edge: EdgeId,
     sessions: SettledSessions,
     /// Rewrites requests for a global counter to a region's copy or share of it.
@@ -99,7 +100,7 @@ pub(super) struct SidecarStream<O> {
 impl<O: Owners> SidecarStream<O> {
     pub(super) fn new(
         shared: Arc<Shared<O>>,
-        mut allowed_domains: AllowedDomains,
+        Sidecar { mut allowed_domains, is_remote }: Sidecar,
         hello: &Hello,
         role: Role,
     ) -> Self {
@@ -107,6 +108,7 @@ impl<O: Owners> SidecarStream<O> {
         Self {
             shared,
             allowed_domains,
+            is_remote,
             edge: hello.edge,
             sessions: SettledSessions::default(),
             redirector: Redirector::default(),
@@ -257,7 +259,7 @@ impl<O: Owners> SidecarStream<O> {
         }
         self.sessions.acknowledge(&asks.settled);
         if let Some(broker) = &self.shared.broker {
-            asks.settled.iter().for_each(|settled| broker.acknowledge(*settled));
+            asks.settled.iter().for_each(|settled| broker.leases.child_settled(*settled));
         }
         self.count(&asks);
         self.answer_locally(&mut asks);
@@ -304,14 +306,12 @@ impl<O: Owners> SidecarStream<O> {
     }
 
     fn start_work(&mut self, asks: RequestBatch, permits: Arc<OwnedSemaphorePermit>) {
-        let broker = self.shared.broker.as_ref();
         let planner = Planner {
             edge: self.edge,
             limits: &asks.limits,
             sessions: &self.sessions,
             allows_reset: self.shared.node_info.allows_reset,
-            is_broker_for: &|key, scope| broker.is_some_and(|broker| broker.is_broker_for(key, scope)),
-            has_sub_lease: &|key, lease| broker.is_some_and(|broker| broker.has_sub_lease(key, lease)),
+            is_remote: self.is_remote,
         };
         let now = Instant::now();
         for BatchedRequest { tag, id, budget, trace, what } in asks.asks {
@@ -425,15 +425,13 @@ async fn execute<O: Owners>(shared: &Shared<O>, work: Option<Work>, deadline: In
     let reply = match work {
         Some(Work::Apply(batch)) => shared.owners.apply(batch, deadline).await,
         Some(Work::Preview(limits, acquire)) => shared.owners.peek(limits, acquire, deadline).await,
-        Some(Work::SubLease(request)) => {
-            let broker = shared.broker.as_ref().expect("a sub-lease is planned only with a broker");
-            if let Some(outcome) = broker.sub_lease(request.clone(), deadline).await {
+        Some(Work::Lease(mut lease)) => {
+            if let Some(broker) = &shared.broker
+                && let Some(outcome) = broker.serve(&mut lease, deadline).await
+            {
                 return outcome;
             }
-            let SubLeaseRequest { id, spec, ask, settled } = request;
-            // Only the waiting checks are charged. The return of a lease would go to a broker, which does not know it.
-            let ask = LeaseRequest { want: ask.need, usage: Vec::new(), ..ask };
-            shared.owners.apply(Batch::of_lease(id, spec, ask, settled), deadline).await
+            shared.owners.apply(lease.into_batch(), deadline).await
         }
         None => return Outcome::Refused(Refusal::Malformed),
     };

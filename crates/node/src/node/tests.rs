@@ -1,5 +1,6 @@
 //! A whole node in this process.
 
+mod brokers;
 mod cluster;
 mod edges;
 mod leases;

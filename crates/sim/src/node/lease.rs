@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use leasehold_lease::{LeaseReply, LeaseRequest};
+use leasehold_lease::{LeaseReply, LeaseRequest, LeaseRoute};
 use leasehold_model::RequestId;
 use leasehold_shard::{Batch, Command, LeaseCommand, LimitSpec, Reply, Settled};
 
@@ -36,13 +36,23 @@ impl Node {
         self.broker.child_settled(settled);
         self.lease_refusals.retain(|id, _| id.session != settled.session || id.seq >= settled.below);
         if let Some(&refusal) = self.lease_refusals.get(&id) {
-            self.lease_done(edge, id, Some(Reply::Leased(refusal)), ctx);
-        } else if ask.goes_to_broker(|lease| self.broker.has_sub_lease(ask.key, lease), || is_cross_region) {
-            let now = self.boot_time(ctx);
-            let mut output = HolderOutput::default();
+            return self.lease_done(edge, id, Some(Reply::Leased(refusal)), ctx);
+        }
+        let LeaseRoute { is_brokered, other_reports } =
+            ask.route(|lease| self.broker.has_sub_lease(ask.key, lease), || is_cross_region);
+        let (now, mut output) = (self.boot_time(ctx), HolderOutput::default());
+        if is_brokered {
+            if let Some(reports) = other_reports {
+                let reports = Batch::of_lease(id, LimitSpec::clone(spec), reports, None);
+                self.route(reports, LEASE_TIMEOUT, RoutedRequest::LeaseReports(id), ctx);
+            }
             self.broker.handle_child_request((edge, id), ask, spec, now, &mut output, ctx);
             self.poll_broker(output, ctx);
         } else {
+            if let Some(reports) = other_reports {
+                self.broker.handle_child_report(&reports, now);
+                self.poll_broker(output, ctx);
+            }
             self.route(
                 batch(id, (**ask).clone(), spec, settled),
                 LEASE_TIMEOUT,

@@ -23,6 +23,8 @@ pub(super) enum RoutedRequest {
     CheckWithoutId,
     /// A sidecar's lease request.
     Lease(usize, RequestId),
+    /// The owner's part of a sidecar's lease request that this node has brokered.
+    LeaseReports(RequestId),
     /// This node's own lease request, as a broker.
     BrokerLease(RequestId),
 }
@@ -132,7 +134,7 @@ impl Node {
             let reply = replies.ok().and_then(|mut replies| replies.pop());
             match routed {
                 RoutedRequest::Check(client, id) => self.check_done(client, id, reply, ctx),
-                RoutedRequest::CheckWithoutId => {}
+                RoutedRequest::CheckWithoutId | RoutedRequest::LeaseReports(_) => {}
                 RoutedRequest::Lease(edge, id) => self.lease_done(edge, id, reply, ctx),
                 RoutedRequest::BrokerLease(id) => self.broker_lease_done(id, reply, ctx),
             }

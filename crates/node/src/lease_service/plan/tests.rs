@@ -1,18 +1,14 @@
 //! The work for each kind of sidecar request. A request names its limit by an index into its message's `limits`.
 
-use leasehold_lease::{FallbackSlotRequest, LeaseId, MilliRate, Usage};
+use leasehold_lease::{FallbackSlotRequest, MilliRate, Usage};
 use leasehold_limit::{Algorithm, Limit, TokenRequest};
-use leasehold_model::{Nanos, RulesVersion, Stamp, TenantId};
+use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use leasehold_wire::lease::RequestedLease;
 
 use super::*;
 
 const EDGE: EdgeId = EdgeId(5);
 const ID: RequestId = RequestId { session: 1, seq: 8 };
-/// The node is the broker of the key with this low half.
-const BROKERED: u64 = 3;
-/// The only lease that the node has granted.
-const SUB_LEASE: LeaseId = LeaseId(1);
 
 fn limits() -> Vec<RequestedLimit> {
     let limit = |burst| Limit::new(Algorithm::TokenBucket { burst }, 1, Nanos::from_secs(1)).unwrap();
@@ -52,15 +48,17 @@ fn planned(request: RequestKind) -> Option<Work> {
     for (session, below) in [(1, 7), (1, 6), (2, 9)] {
         sessions.acknowledge(&[Settled { session, below }]);
     }
-    let is_broker_for = &|key: Key, _| key.low == BROKERED;
-    let (has_sub_lease, sessions) = (&|_, lease| lease == SUB_LEASE, &sessions);
-    Planner { edge: EDGE, limits: &limits(), sessions, allows_reset: false, is_broker_for, has_sub_lease }
+    Planner { edge: EDGE, limits: &limits(), sessions: &sessions, allows_reset: false, is_remote: false }
         .plan(ID, request)
 }
 
 /// Every batch carries the highest acknowledgement of its own session.
 fn batch(request: RequestKind) -> Batch {
-    let Some(Work::Apply(batch)) = planned(request) else { panic!("it goes to no owner") };
+    let batch = match planned(request) {
+        Some(Work::Apply(batch)) => batch,
+        Some(Work::Lease(lease)) => lease.into_batch(),
+        other => panic!("it goes to no owner: {other:?}"),
+    };
     assert_eq!(batch.settled, [Settled { session: 1, below: 7 }]);
     batch
 }
@@ -99,36 +97,6 @@ fn a_forbidden_unknown_or_malformed_request_is_refused() {
     ] {
         assert_eq!(planned(request), None);
     }
-}
-
-#[test]
-fn a_return_goes_to_whoever_granted_the_lease_wherever_the_owner_is_now() {
-    for (low, id) in [0, BROKERED].into_iter().flat_map(|low| [(low, SUB_LEASE), (low, LeaseId(2))]) {
-        let usage = vec![Usage { lease: id, spent_total: 1, returned_total: 9 }];
-        let work = planned(RequestKind::Lease(RequestedLease { usage, ..lease(low, 0, 0) }));
-        assert_eq!(matches!(work, Some(Work::SubLease(_))), id == SUB_LEASE, "{work:?}");
-    }
-}
-
-#[test]
-fn a_return_of_both_kinds_of_lease_takes_the_route_of_the_newer_one() {
-    let usage = [SUB_LEASE, LeaseId(2)].map(|lease| Usage { lease, spent_total: 1, returned_total: 9 });
-    for low in [0, BROKERED] {
-        let work = planned(RequestKind::Lease(RequestedLease { usage: usage.into(), ..lease(low, 0, 0) }));
-        assert_eq!(matches!(work, Some(Work::SubLease(_))), low == BROKERED, "{work:?}");
-    }
-}
-
-#[test]
-fn a_broker_takes_all_lease_requests_but_those_for_a_fallback_slot() {
-    let usage = vec![Usage { lease: SUB_LEASE, spent_total: 1, returned_total: 0 }];
-    for request in [lease(BROKERED, 0, 5), RequestedLease { usage, ..lease(BROKERED, 0, 0) }] {
-        let Some(Work::SubLease(sub_lease)) = planned(RequestKind::Lease(request)) else {
-            panic!("it goes to an owner")
-        };
-        assert_eq!((sub_lease.id, sub_lease.ask.edge), (ID, EDGE));
-    }
-    assert_eq!(batch(RequestKind::Lease(lease(BROKERED, 0, 0))).commands.len(), 1);
 }
 
 #[test]

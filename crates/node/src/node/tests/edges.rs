@@ -57,14 +57,14 @@ pub(super) fn open_sidecar_stream(nodes: &[&Node]) -> NodeStream {
 
 /// A sidecar's view of one user's counter.
 #[derive(Clone)]
-struct Counter {
+pub(super) struct Counter {
     key: Key,
     spec: LimitSpec,
     terms: LeaseSettings,
 }
 
 /// A user's counter, under the rules that the node sends.
-async fn counter(stream: &NodeStream, user: &str) -> Counter {
+pub(super) async fn counter(stream: &NodeStream, user: &str) -> Counter {
     let mut rules = stream.rules();
     let known = with_timeout(rules.wait_for(Option::is_some)).await.expect("the stream is open").clone();
     let known = known.expect("they are there");
@@ -82,7 +82,7 @@ fn lease_request(edge: EdgeId, key: Key, need: u64, want: u64, usage: Vec<Usage>
 }
 
 /// Asks for tokens and waits for the answer.
-async fn lease(
+pub(super) async fn lease(
     stream: &NodeStream,
     counter: &Counter,
     seq: u64,
@@ -118,7 +118,7 @@ pub(super) async fn take_unreturned_lease(stream: &NodeStream, user: u64) -> Key
 }
 
 /// The counter's remaining tokens at its owner.
-async fn remaining(stream: &NodeStream, counter: &Counter) -> u64 {
+pub(super) async fn remaining(stream: &NodeStream, counter: &Counter) -> u64 {
     let acquire = acquire(counter.key, 0);
     let specs = [counter.spec.clone()];
     let reply = stream.preview(&specs, &[counter.terms], &acquire, Instant::now() + TIMEOUT).await;

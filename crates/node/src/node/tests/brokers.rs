@@ -1,0 +1,77 @@
+//! Unused tokens get back to their counter when the route between a sidecar and the owner changes.
+
+use leasehold_client::stream::{Address, NodeStream, StreamConfig};
+use leasehold_lease::{LeaseReply, Usage};
+
+use super::cluster::{ThreeNodes, wait_until_nothing_missing};
+use super::edges::{Counter, counter, lease, remaining};
+
+const RULES: &str = "{domain: d, limits: [{name: a, per: [user], limit: 3000/8760h, on_unavailable: deny}]}";
+
+/// Each node is in a region of its own name, and so brokers what the others lead.
+async fn three_regions() -> ThreeNodes {
+    ThreeNodes::start_with(RULES, |index, cluster| ["a", "b", "c"][index].clone_into(&mut cluster.region))
+        .await
+}
+
+/// A sidecar of `region` that is connected to node `a`.
+fn sidecar(three: &ThreeNodes, region: &str) -> NodeStream {
+    let addresses = vec![Address::Tcp(three.nodes[0].as_ref().expect("it runs").client_addr().to_string())];
+    let region = Some(region.to_owned());
+    NodeStream::open(StreamConfig { addresses, region, name: "test".into(), credentials: None })
+}
+
+async fn move_leaders(three: &ThreeNodes, to: &str) {
+    for shard in 0..4 {
+        let (path, body) = (format!("/v1/shards/{shard}/leader"), format!(r#"{{"to":"{to}"}}"#));
+        // A move is refused during an election.
+        wait_until_nothing_missing(async || {
+            let (status, answer) = three.admin_request(0, "POST", &path, &body).await;
+            (status != 200).then_some(answer)
+        })
+        .await;
+    }
+}
+
+fn has_sub_leases(three: &ThreeNodes) -> bool {
+    three.nodes[0].as_ref().and_then(|node| node.leases.as_ref()).expect("it has leases").sub_leases().0 > 0
+}
+
+fn unused(leased: &LeaseReply) -> Vec<Usage> {
+    vec![Usage { lease: leased.lease.expect("a lease"), spent_total: 0, returned_total: leased.granted }]
+}
+
+async fn wait_until_full(stream: &NodeStream, counter: &Counter) {
+    wait_until_nothing_missing(async || {
+        let left = remaining(stream, counter).await;
+        (left != 3_000).then(|| format!("{left} tokens are left"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_return_beside_a_request_for_tokens_reaches_the_former_grantor() {
+    let three = three_regions().await;
+    let stream = sidecar(&three, "a");
+    let counter = counter(&stream, "u").await;
+    let mut usage = Vec::new();
+    for (seq, leader) in (1..).zip(["a", "b", "a"]) {
+        move_leaders(&three, leader).await;
+        usage = unused(&lease(&stream, &counter, seq, 0, 20, usage).await);
+        assert_eq!(has_sub_leases(&three), leader == "b");
+    }
+    lease(&stream, &counter, 4, 0, 0, usage).await;
+    wait_until_full(&stream, &counter).await;
+    three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sidecar_of_another_region_gets_leases_that_it_can_return_at_home() {
+    let three = three_regions().await;
+    move_leaders(&three, "b").await;
+    let stream = sidecar(&three, "c");
+    let counter = counter(&stream, "u").await;
+    assert!(lease(&stream, &counter, 1, 0, 20, Vec::new()).await.granted > 0);
+    assert!(!has_sub_leases(&three));
+    three.stop().await;
+}
