@@ -22,7 +22,7 @@ use crate::inspect::report::{self, Report};
 use crate::inspect::request_status::{self, RequestOutcome};
 use crate::inspect::status;
 use crate::peers::calls;
-use crate::rebalance::{balance, change, plan};
+use crate::rebalance::{balance, change, plan, quorum_loss};
 use crate::rehome::Rehomer;
 use crate::router::Router;
 
@@ -55,6 +55,10 @@ impl Coordinator {
         let context = Arc::clone(&self.context);
         self.context.transport.register(calls::REPLY_LOOKUP, Access::Members, move |call| {
             std::future::ready(request_status::answer(&context, call))
+        });
+        let context = Arc::clone(&self.context);
+        self.context.transport.register(calls::CLOSE_STANDING_LEASE, Access::Members, move |call| {
+            quorum_loss::answer(Arc::clone(&context), call)
         });
         let backups = Arc::clone(&self.backups);
         self.context
@@ -134,6 +138,12 @@ impl Coordinator {
         balance::hand_over(&self.context, within).await;
         // If the other nodes are stopping too, there may be no majority for this later.
         self.context.leaders.close_standing_leases().await;
+    }
+
+    /// Closes this node's standing leases, and those that their leaders cannot close without it.
+    pub(crate) async fn close_standing_leases(&self) {
+        self.context.stopping.store(true, Ordering::SeqCst);
+        tokio::join!(self.context.leaders.close_standing_leases(), quorum_loss::prepare(&self.context));
     }
 
     /// Transfers all leaderships, but lets the node lead again later.

@@ -433,7 +433,7 @@ impl Inner {
             let _ = timeout(SHUTDOWN_TIMEOUT, startup_task).await;
         }
         if let Some(services) = self.services.get() {
-            services.router.leaders().close_standing_leases().await;
+            services.coordinator.close_standing_leases().await;
             services.router.stop();
             if *self.log.full().borrow() {
                 // Otherwise the replicas would wait for disk space forever.

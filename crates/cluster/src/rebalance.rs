@@ -3,3 +3,4 @@
 pub(crate) mod balance;
 pub(crate) mod change;
 pub(crate) mod plan;
+pub(crate) mod quorum_loss;

@@ -28,6 +28,8 @@ pub(crate) const PREVIEW: Kind = Kind::app(6);
 pub(crate) const STATUS: Kind = Kind::app(7);
 /// A change of a group's members or leader, by its leader.
 pub(crate) const CHANGE: Kind = Kind::app(8);
+/// Closes the standing lease of a shard that the receiver leads. An older node refuses it.
+pub(crate) const CLOSE_STANDING_LEASE: Kind = Kind::app(43);
 /// Notices for the lease holders at the receiver.
 pub(crate) const NOTICES: Kind = Kind::app(24);
 /// Renews the sender's refill lease at the control leader.

@@ -23,7 +23,7 @@ use crate::peers::calls;
 /// How long a change may take: two entries on a majority's disks, or a handover.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 /// A successor that takes longer to agree is passed over. That leaves time for a handover to another.
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How many leader hints are followed. If leadership moves faster, the caller retries later.
 const HOPS_MAX: usize = 4;
 

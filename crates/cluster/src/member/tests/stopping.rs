@@ -1,4 +1,4 @@
-//! All nodes of a cluster stop at once.
+//! All nodes of a cluster stop.
 
 use futures_util::future::join_all;
 use leasehold_limit::{Algorithm, CommitMode, Limit, TokenRequest};
@@ -30,21 +30,44 @@ async fn charge_each_shard(node: &Cluster, key: u128) -> Vec<u64> {
     node.propose(batch, Instant::now() + TEST_TIMEOUT).await.unwrap().into_iter().map(remaining).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stopping_all_nodes_at_once_costs_no_tokens() {
+/// Stops one group of nodes after the other, while node 2 gets checks.
+async fn assert_no_tokens_are_lost(groups: &[&[usize]]) {
     let _permit = limit_concurrent_clusters().await;
     let setups = seed_setups(3);
     let nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
-    for _ in 0..10 {
-        charge_each_shard(&nodes[0], 1).await;
-    }
+    let keep_busy = async || {
+        for _ in 0..10 {
+            charge_each_shard(&nodes[2], 1).await;
+        }
+    };
 
-    join_all(nodes.iter().map(|node| node.hand_over(TEST_TIMEOUT))).await;
-    stop_all(&nodes).await;
+    keep_busy().await;
+    for group in groups {
+        join_all(group.iter().map(|&index| nodes[index].hand_over(TEST_TIMEOUT))).await;
+        if !group.contains(&2) {
+            keep_busy().await;
+        }
+        join_all(group.iter().map(|&index| nodes[index].shutdown())).await;
+    }
 
     let nodes = start_all(&setups).await;
     await_healthy(&nodes).await;
     assert_eq!(charge_each_shard(&nodes[0], 2).await, [999; 4]);
     stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopping_all_nodes_at_once_costs_no_tokens() {
+    assert_no_tokens_are_lost(&[&[0, 1, 2]]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopping_the_nodes_in_turn_costs_no_tokens() {
+    assert_no_tokens_are_lost(&[&[0], &[1], &[2]]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopping_two_nodes_before_the_third_costs_no_tokens() {
+    assert_no_tokens_are_lost(&[&[0, 1], &[2]]).await;
 }
