@@ -237,6 +237,29 @@ fn tokens_that_are_still_leased_start_no_lockout_under_a_new_block_for() {
 }
 
 #[test]
+fn late_reports_of_larger_leases_start_no_lockout_under_a_lowered_log() {
+    sweep(24, async |mut rng| {
+        let file = |fields| rules(&[&format!("algorithm: sliding_log, {fields}")]);
+        let world = World::new(1, rng.below(u64::MAX), &file("limit: 1000/s"));
+        let (places, before) = ([rng.index(6), rng.index(6)], 130 + rng.index(90));
+        for request in 0..before + 200 {
+            if request == before {
+                world.set_rules(&file("limit: 100/s, block_for: 1h"));
+            }
+            world.send(places[request % 2], &Call::check("a", 1)).await;
+            pause(11).await;
+        }
+        let is_locked = async || Call::check("a", 0).used(&world.processes[0]).await[0].2;
+        let was_locked = is_locked().await;
+        for _ in 0..2 {
+            world.send(places[0], &Call::check("a", 100)).await;
+        }
+
+        expect(!was_locked && is_locked().await, (places, before, was_locked))
+    });
+}
+
+#[test]
 fn usage_under_a_longer_period_locks_no_legal_caller_out() {
     sweep(80, async |mut rng| {
         let old = rng.pick(&ALGORITHMS);
