@@ -18,7 +18,6 @@ mod split;
 use leasehold_control::FeatureLevels;
 use leasehold_limit::CommitMode;
 use leasehold_limit::late::WhenLate;
-use leasehold_model::ShardId;
 use leasehold_model::future::box_in_place;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Refund, Refusal, Reply, Reset};
@@ -235,8 +234,8 @@ impl<H: Host> Router<H> {
                 Command::Refund(refund) => Box::pin(self.refund(refund, shards, deadline)).await,
                 Command::Reset(reset) => Box::pin(self.reset(reset, shards, deadline)).await,
                 Command::Lease(lease) => {
-                    let shard = shards.of(lease.ask.key);
-                    Box::pin(self.call_one(shard, batch.limits.clone(), command.clone(), deadline)).await
+                    let batch = Batch::of(batch.limits.clone(), command.clone());
+                    Box::pin(self.shard_call(shards.of(lease.ask.key), batch).reply(deadline)).await
                 }
             };
             replies.push(answered.map_err(|error| error.outcome_unknown_if(!replies.is_empty()))?);
@@ -250,7 +249,8 @@ impl<H: Host> Router<H> {
         for (nth, (shard, positions)) in parts.into_iter().enumerate() {
             let part =
                 Refund { id: refund.id, items: positions.iter().map(|&at| refund.items[at]).collect() };
-            let reply = self.call_one(shard, Vec::new(), Command::Refund(part), deadline).await;
+            let reply =
+                self.shard_call(shard, Batch::of(Vec::new(), Command::Refund(part))).reply(deadline).await;
             let reply = reply.map_err(|error| error.outcome_unknown_if(nth > 0))?;
             let Reply::Refunded(returned) = reply else { return Ok(reply) };
             positions.into_iter().zip(returned).for_each(|(at, returned)| units[at] = returned);
@@ -263,22 +263,13 @@ impl<H: Host> Router<H> {
         let parts = positions_by_shard(reset.keys.iter().copied(), shards);
         for (nth, (shard, positions)) in parts.into_iter().enumerate() {
             let part = Reset { keys: positions.into_iter().map(|at| reset.keys[at]).collect() };
-            let reply = self.call_one(shard, Vec::new(), Command::Reset(part), deadline).await;
+            let reply =
+                self.shard_call(shard, Batch::of(Vec::new(), Command::Reset(part))).reply(deadline).await;
             let reply = reply.map_err(|error| error.outcome_unknown_if(nth > 0))?;
             let Reply::Reset(part) = reply else { return Ok(reply) };
             had_usage = had_usage.saturating_add(part);
         }
         Ok(Reply::Reset(had_usage))
-    }
-
-    async fn call_one(
-        &self,
-        shard: ShardId,
-        limits: Vec<LimitSpec>,
-        command: Command,
-        deadline: Time,
-    ) -> Result<Reply, RequestError> {
-        self.shard_call(shard, Batch::of(limits, command)).reply(deadline).await
     }
 }
 

@@ -208,13 +208,8 @@ impl<U: Upstream> LeaseAuthority<U> {
         let for_owners: SmallVec<[usize; 4]> =
             (0..demands.len()).filter(|&index| partial.needs_owner(index)).collect();
         let rest = for_owners.iter().map(|&index| demands[index]).collect();
-        let commands = vec![Command::Acquire(Acquire { demands: rest, ..*acquire })];
-        let mut rest = Batch {
-            limits: batch.limits.clone(),
-            commands,
-            settled: batch.settled.clone(),
-            bounds: batch.bounds,
-        };
+        let rest = Batch::of(batch.limits.clone(), Command::Acquire(Acquire { demands: rest, ..*acquire }));
+        let mut rest = Batch { settled: batch.settled.clone(), bounds: batch.bounds, ..rest };
         let is_covered = partial.is_covered_by_leases(demands, &batch.limits);
         if partial.has_lasting_denial(demands) {
             mark_when_late(&mut rest.limits, WhenLate::RollBack);

@@ -3,7 +3,6 @@
 //! Invariant: no request is sent before the node's `Welcome`, or beyond its in-flight limit. The way a connection ends
 //! does not show whether its requests were applied.
 
-use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -228,9 +227,8 @@ async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Conne
 }
 
 fn hello(shared: &Shared) -> Hello {
-    let mut name = shared.config.name.clone();
-    let fits = (0..=NAME_BYTES_MAX.min(name.len())).rev().find(|&at| name.is_char_boundary(at));
-    name.truncate(fits.unwrap_or(0));
+    let name = &shared.config.name;
+    let name = name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned();
     let version = env!("CARGO_PKG_VERSION").to_owned();
     Hello { edge: shared.edge, feature_level: FEATURE_LEVEL, name, version }
 }
@@ -303,10 +301,7 @@ impl Connection<'_> {
         let (mut closing, mut closing_since) = (pin!(shared.closing.cancelled()), None);
         let mut timer = pin!(sleep_until(Instant::now()));
         loop {
-            let Step { has_message, until } = match self.step(via, closing_since) {
-                ControlFlow::Continue(step) => step,
-                ControlFlow::Break(ended) => return Err(ended),
-            };
+            let Step { has_message, until } = self.step(via, closing_since)?;
             // A timer that is too early costs one more step. Moving it for every message would cost more.
             if timer.is_elapsed() || until < timer.deadline() {
                 timer.as_mut().reset(until);
@@ -359,8 +354,8 @@ impl Connection<'_> {
         Some(StreamRequest::Asks(asks).into())
     }
 
-    /// Breaks when the stream is over.
-    fn step(&mut self, via: StreamChoice, closing_since: Option<Instant>) -> ControlFlow<Ended, Step> {
+    /// Fails when the stream is over.
+    fn step(&mut self, via: StreamChoice, closing_since: Option<Instant>) -> Result<Step, Ended> {
         let (now, is_primary) = (Instant::now(), via == StreamChoice::Primary);
         let mut pending = self.shared.pending.lock();
         let is_closing = closing_since.is_some();
@@ -381,7 +376,7 @@ impl Connection<'_> {
             && let Some((_, reason)) = &mut self.draining
             && !matches!(reason, Ended::Bye)
         {
-            return ControlFlow::Break(std::mem::replace(reason, Ended::Unneeded));
+            return Err(std::mem::replace(reason, Ended::Unneeded));
         }
         if self.draining.is_some() {
             pending.queues.close(via);
@@ -398,17 +393,17 @@ impl Connection<'_> {
         drop(pending);
         let until = waits_since.map_or(now + RESPONSE_TIMEOUT, |since| since + wait_max);
         if now >= until {
-            return ControlFlow::Break(Ended::Silent(wait_max));
+            return Err(Ended::Silent(wait_max));
         }
         // After `Bye`, wait for the node to read it and end the stream.
         let is_over = |(until, ended): &mut (Instant, Ended)| {
             now >= *until || waits_since.is_none() && !matches!(ended, Ended::Bye)
         };
         if let Some((_, ended)) = self.draining.take_if(is_over) {
-            return ControlFlow::Break(ended);
+            return Err(ended);
         }
         let has_report = || is_primary && (self.has_samples_due() || self.shared.decisions.lock().is_some());
-        ControlFlow::Continue(match self.draining {
+        Ok(match self.draining {
             Some((leaves_at, _)) => Step { has_message: false, until: until.min(leaves_at) },
             None => Step {
                 has_message: has_unsent || has_report(),

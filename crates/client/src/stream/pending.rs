@@ -78,9 +78,8 @@ struct OpenRequest {
     /// `None` once its caller has been answered at its deadline.
     responder: Option<Responder>,
     stage: Stage,
-    has_generated_id: bool,
-    /// Keeps a generated id from being acknowledged.
-    _generated: OpenIds,
+    /// Keeps its id from being acknowledged, if that was generated here.
+    generated: Option<OpenIds>,
 }
 
 impl OpenRequest {
@@ -177,8 +176,8 @@ impl PendingRequests {
         if self.open.count() >= OPEN_REQUESTS_MAX {
             return Err(responder);
         }
-        let mut generated = self.session.open();
-        let (has_generated_id, id) = (id.is_none(), id.unwrap_or_else(|| generated.next_id()));
+        let mut generated = None;
+        let id = id.unwrap_or_else(|| generated.insert(self.session.open()).next_id());
         let tag = self.next_tag;
         self.next_tag += 1;
         let is_probe = self.reachability.is_failing() && tag.is_multiple_of(PROBE_EVERY);
@@ -194,8 +193,7 @@ impl PendingRequests {
             deadline,
             responder,
             stage,
-            has_generated_id,
-            _generated: generated,
+            generated,
         });
         if self.follows_kept_report(tag, &open) && self.may_keep(&open) {
             self.pause(tag, open, now);
@@ -256,13 +254,13 @@ impl PendingRequests {
             (self.session.settled().map(|settled| settled.session), BTreeSet::new());
         for _ in 0..room {
             let tag = *queue.unsent.first()?;
-            let OpenRequest { id, operation, trace, unsent_since, deadline, has_generated_id, .. } =
+            let OpenRequest { id, operation, trace, unsent_since, deadline, generated, .. } =
                 &mut **self.open.get_mut(tag).expect("an unsent request is open");
             if !packer.add(tag, *id, operation, *trace, deadline.saturating_duration_since(now).into()) {
                 break;
             }
             *unsent_since = None;
-            if *has_generated_id && Some(id.session) != current_session {
+            if generated.is_some() && Some(id.session) != current_session {
                 earlier_sessions.insert(id.session);
             }
             queue.unsent.pop_first();
@@ -402,7 +400,7 @@ impl PendingRequests {
                 responders.extend(open.responder);
                 self.queues.all().any(|queue| queue.unsent.remove(&tag));
                 if let Some(queue) = self.queues.all().find(|queue| queue.in_flight.contains_key(&tag)) {
-                    let rolls_back = open.has_generated_id && open.operation.rolls_back_if_late();
+                    let rolls_back = open.generated.is_some() && open.operation.rolls_back_if_late();
                     queue.abandoned.insert(tag, Abandoned { operation: open.operation, rolls_back });
                 }
             }
