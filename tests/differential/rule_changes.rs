@@ -242,7 +242,7 @@ fn late_reports_of_larger_leases_start_no_lockout_under_a_lowered_log() {
         let file = |fields| rules(&[&format!("algorithm: sliding_log, {fields}")]);
         let world = World::new(1, rng.below(u64::MAX), &file("limit: 1000/s"));
         let (places, before) = ([rng.index(6), rng.index(6)], 130 + rng.index(90));
-        for request in 0..before + 200 {
+        for request in 0..before + 320 {
             if request == before {
                 world.set_rules(&file("limit: 100/s, block_for: 1h"));
             }

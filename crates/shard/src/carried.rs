@@ -5,12 +5,15 @@
 
 use std::mem::discriminant;
 
+use leasehold_lease::recall::RefillSpeed;
 use leasehold_limit::{Algorithm, Limit, State};
 use leasehold_model::{Nanos, Stamp};
 
 use crate::Shard;
 
 const OVERCOUNTED: Nanos = Nanos(1);
+/// The time in which holders learn of a change of rules, and report their leases.
+const LAST_REPORTS_WITHIN: Nanos = Nanos::from_secs(1);
 
 impl Shard {
     /// The stamp of a counter that was converted from `old` to `new`, and is in `state` at `at`. `changed_at` is when a
@@ -30,12 +33,20 @@ impl Shard {
         let shared = changed_at.filter(|_| has_level_10 && !was_overcounted && has_same_windows(old, new));
         let converted_at =
             shared.map_or(at, |since| since.max(old_carried.before(OVERCOUNTED)).max(Stamp(1)));
+        let has_late_reports = has_level_10 && changed_at.is_some() && lowers_fast_log(old, new);
+        let converted_at = if has_late_reports { at.after(LAST_REPORTS_WITHIN) } else { converted_at };
         let second = Stamp::ZERO.after(Nanos::from_secs(converted_at.since(Stamp::ZERO).secs_ceil()));
         let overcounts = has_level_10
-            && (new.may_overcount_usage_of(old, at) || was_overcounted)
+            && (new.may_overcount_usage_of(old, at) || was_overcounted || has_late_reports)
             && at < new.fresh_at(state);
         if overcounts { second.after(OVERCOUNTED) } else { second }
     }
+}
+
+/// Such a log may have had leases that are large for its new limit, and their usage is dated at its report.
+fn lowers_fast_log(old: &Limit, new: &Limit) -> bool {
+    let is_log = |limit: &Limit| *limit.algorithm() == Algorithm::SlidingLog;
+    is_log(old) && is_log(new) && new.n() < old.n() && RefillSpeed::of(old) != RefillSpeed::Slow
 }
 
 /// Whether two limits differ only in their numbers of tokens.

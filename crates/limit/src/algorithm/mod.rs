@@ -34,9 +34,6 @@ pub use self::surplus::Surplus;
 use self::window::Windows;
 use crate::{Algorithm, Decision, Limit, Outstanding, RetryAfter, State, TokenRequest};
 
-/// A limit that refills a token within this time, 50 a second, gets large leases.
-const LARGE_LEASES_REFILL: Nanos = Nanos::from_millis(20);
-
 /// The interface of an algorithm, documented on [`Limit`]'s methods of the same names. `out` is the tokens outstanding on
 /// leases.
 trait AlgorithmOps {
@@ -248,13 +245,11 @@ impl Limit {
     }
 
     /// Whether [`Self::carry_over`] can keep usage that this limit would have forgotten by `at`, had it applied all along. Only a log
-    /// knows when its usage arose, unless it is fast enough for large leases, whose usage is dated at its report.
+    /// knows when its usage arose.
     #[must_use]
     pub fn may_overcount_usage_of(&self, old: &Self, at: Stamp) -> bool {
         match (self.kind(), old.kind()) {
-            (Kind::Log(log), Kind::Log(old_log)) => {
-                log.n < old_log.n && old.refill_time(1) <= LARGE_LEASES_REFILL
-            }
+            (Kind::Log(_), Kind::Log(_)) => false,
             (Kind::Bucket(_), Kind::Bucket(_)) | (Kind::Shaper(_), Kind::Shaper(_)) => {
                 self.fill_time() < old.fill_time()
             }
