@@ -171,8 +171,12 @@ impl<O: Owners> LeaseService<O> {
         while stop.run_until_cancelled(tokio::time::sleep(LEADERS_INTERVAL)).await.is_some() {
             let (is_slow, is_ready) = (self.0.owners.is_slow(), self.0.owners.is_ready());
             if is_slow && !was_slow {
-                self.0.relay.recall_sub_leases().await;
-                self.0.became_slow.send_replace(());
+                let shared = Arc::clone(&self.0);
+                // Changes of leader must not wait for the recall.
+                leasehold_task::spawn(async move {
+                    shared.relay.recall_sub_leases().await;
+                    shared.became_slow.send_replace(());
+                });
             }
             if was_ready && !is_ready {
                 self.0.became_unready.send_replace(());

@@ -16,7 +16,7 @@ use super::change::{ASK_TIMEOUT, check_willing_to_lead};
 use crate::context::Context;
 use crate::peers::calls;
 
-/// Enough for a commit across regions.
+/// Covers a leader's own wait for its last commit, and a round trip between regions.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles a `CLOSE_STANDING_LEASE` call. It does nothing unless this node leads the group.
@@ -33,7 +33,7 @@ pub(crate) async fn prepare(context: &Context) {
     let peers = shards.iter().flat_map(|(_, placement)| placement.replicas.iter().copied());
     let peers: BTreeSet<_> = peers.filter(|&node| node != me && context.connected(node)).collect();
     let stays = async |&node: &NodeId| {
-        // A node that is stopping too refuses to lead.
+        // A node that is stopping too has handed this group over, and refuses to lead it.
         let willing = timeout(ASK_TIMEOUT, check_willing_to_lead(context, GroupId::CONTROL, node)).await;
         (willing == Ok(Ok(()))).then_some(node)
     };

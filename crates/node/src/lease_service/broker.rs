@@ -2,7 +2,7 @@
 //! sidecars.
 //!
 //! Invariant: the route of a request never changes the number of tokens, because the owner charges them first on either
-//! route. If leadership moves to another region the route changes, but each usage report still reaches whoever granted its lease.
+//! route. If leadership moves to another region the route changes, but each usage report is still sent to whoever granted its lease.
 //!
 //! Only owners assign fallback slots, so those requests bypass the broker.
 

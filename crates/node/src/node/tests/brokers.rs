@@ -1,7 +1,9 @@
 //! Unused tokens get back to their counter when the route between a sidecar and the owner changes.
 
+use leasehold_client::Upstream as _;
 use leasehold_client::stream::{Address, NodeStream, StreamConfig};
 use leasehold_lease::{LeaseReply, Usage};
+use leasehold_model::ShardId;
 
 use super::cluster::{ThreeNodes, wait_until_nothing_missing};
 use super::edges::{Counter, counter, lease, remaining};
@@ -21,16 +23,14 @@ fn sidecar(three: &ThreeNodes, region: &str) -> NodeStream {
     NodeStream::open(StreamConfig { addresses, region, name: "test".into(), credentials: None })
 }
 
-async fn move_leaders(three: &ThreeNodes, to: &str) {
-    for shard in 0..4 {
-        let (path, body) = (format!("/v1/shards/{shard}/leader"), format!(r#"{{"to":"{to}"}}"#));
-        // A move is refused during an election.
-        wait_until_nothing_missing(async || {
-            let (status, answer) = three.admin_request(0, "POST", &path, &body).await;
-            (status != 200).then_some(answer)
-        })
-        .await;
-    }
+async fn move_leader(three: &ThreeNodes, ShardId(shard): ShardId, to: &str) {
+    let (path, body) = (format!("/v1/shards/{shard}/leader"), format!(r#"{{"to":"{to}"}}"#));
+    // A move is refused during an election.
+    wait_until_nothing_missing(async || {
+        let (status, answer) = three.admin_request(0, "POST", &path, &body).await;
+        (status != 200).then_some(answer)
+    })
+    .await;
 }
 
 fn has_sub_leases(three: &ThreeNodes) -> bool {
@@ -56,7 +56,7 @@ async fn a_return_beside_a_request_for_tokens_reaches_the_former_grantor() {
     let counter = counter(&stream, "u").await;
     let mut usage = Vec::new();
     for (seq, leader) in (1..).zip(["a", "b", "a"]) {
-        move_leaders(&three, leader).await;
+        move_leader(&three, stream.shard(counter.key), leader).await;
         usage = unused(&lease(&stream, &counter, seq, 0, 20, usage).await);
         assert_eq!(has_sub_leases(&three), leader == "b");
     }
@@ -68,9 +68,9 @@ async fn a_return_beside_a_request_for_tokens_reaches_the_former_grantor() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sidecar_of_another_region_gets_leases_that_it_can_return_at_home() {
     let three = three_regions().await;
-    move_leaders(&three, "b").await;
     let stream = sidecar(&three, "c");
     let counter = counter(&stream, "u").await;
+    move_leader(&three, stream.shard(counter.key), "b").await;
     assert!(lease(&stream, &counter, 1, 0, 20, Vec::new()).await.granted > 0);
     assert!(!has_sub_leases(&three));
     three.stop().await;

@@ -58,7 +58,7 @@ pub(super) fn open_sidecar_stream(nodes: &[&Node]) -> NodeStream {
 /// A sidecar's view of one user's counter.
 #[derive(Clone)]
 pub(super) struct Counter {
-    key: Key,
+    pub(super) key: Key,
     spec: LimitSpec,
     terms: LeaseSettings,
 }
