@@ -21,7 +21,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles a `CLOSE_STANDING_LEASE` call. It does nothing unless this node leads the group.
 pub(crate) async fn answer(context: Arc<Context>, call: Incoming) -> Result<Bytes, Refusal> {
-    context.leaders.close_standing_lease(call.group).await;
+    context.leaders.close_standing_lease_once_serving(call.group).await;
     Ok(Bytes::new())
 }
 

@@ -277,6 +277,23 @@ impl Leaders {
         self.await_closed(group, Leader::close).await;
     }
 
+    /// The same for a shard that this node may just have been given.
+    pub(crate) async fn close_standing_lease_once_serving(self: &Arc<Self>, group: GroupId) {
+        let groups = &self.local_groups;
+        let takeover = async {
+            while groups.runner.is_changing_leader(group)
+                || (groups.runner.leader(group) == Some(groups.node)
+                    && groups.term_and_stamp(group).is_none())
+            {
+                sleep(CLOSE_POLL).await;
+            }
+        };
+        let _ = timeout(CLOSE_MAX, takeover).await;
+        // Its first request would otherwise create a leader that is not closed.
+        drop(group.shard().and_then(|shard| self.led_shard(shard)));
+        self.close_standing_lease(group).await;
+    }
+
     /// The same for a backup, after which the leader soon answers from memory again.
     pub(crate) async fn pause_standing_lease(&self, group: GroupId) {
         self.await_closed(group, |leader, replica| leader.close_for(replica, BACKUP_PAUSE)).await;

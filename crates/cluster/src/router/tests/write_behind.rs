@@ -119,6 +119,21 @@ async fn a_handover_costs_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_closed_before_its_first_request_takes_no_standing_lease() {
+    let nodes = TestCluster::with_shards(1).await;
+    let leader = nodes.leader_of_shard(0).await;
+    let (router, began) = (nodes.router(leader), tokio::time::Instant::now());
+
+    router.leaders().close_standing_lease_once_serving(GROUP).await;
+
+    for _ in 0..10 {
+        assert!(acquire(&router, one_token_per_key(None, &limit(), &[key_on_shard(0, 1)])).await.admitted);
+    }
+    let is_still_closed = began.elapsed() < Duration::from_secs(2);
+    assert!(router.counts().of(Count::Unlogged) == 0 || !is_still_closed);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_waits_for_a_handover_instead_of_being_refused_at_once() {
     let mut nodes = TestCluster::with_shards(1).await;
     let leader = nodes.leader_of_shard(0).await;
