@@ -34,11 +34,12 @@ impl Shard {
         let converted_at =
             shared.map_or(at, |since| since.max(old_carried.before(OVERCOUNTED)).max(Stamp(1)));
         let has_late_reports = has_level_10 && changed_at.is_some() && lowers_fast_log(old, new);
-        let converted_at = if has_late_reports { at.after(LAST_REPORTS_WITHIN) } else { converted_at };
+        let converted_at =
+            if has_late_reports { converted_at.after(LAST_REPORTS_WITHIN) } else { converted_at };
         let second = Stamp::ZERO.after(Nanos::from_secs(converted_at.since(Stamp::ZERO).secs_ceil()));
-        let overcounts = has_level_10
-            && (new.may_overcount_usage_of(old, at) || was_overcounted || has_late_reports)
-            && at < new.fresh_at(state);
+        let keeps_old_usage =
+            (new.may_overcount_usage_of(old, at) || was_overcounted) && at < new.fresh_at(state);
+        let overcounts = has_late_reports || (has_level_10 && keeps_old_usage);
         if overcounts { second.after(OVERCOUNTED) } else { second }
     }
 }
