@@ -167,19 +167,14 @@ impl<O: Owners> LeaseService<O> {
 
     /// Tells sidecars of changes of leader, and when to leave, until `stop`.
     pub(crate) async fn announce_leaders(self, stop: CancellationToken) {
-        let (mut was_slow, mut was_ready) = (false, false);
+        let (mut was_slow, mut was_ready) = (false, true);
         while stop.run_until_cancelled(tokio::time::sleep(LEADERS_INTERVAL)).await.is_some() {
             let (is_slow, is_ready) = (self.0.owners.is_slow(), self.0.owners.is_ready());
             if is_slow && !was_slow {
-                let shared = Arc::clone(&self.0);
-                // Changes of leader must not wait for the recall.
-                leasehold_task::spawn(async move {
-                    shared.relay.recall_sub_leases().await;
-                    shared.became_slow.send_replace(());
-                });
+                self.send_sidecars_away(self.0.became_slow.clone());
             }
             if was_ready && !is_ready {
-                self.0.became_unready.send_replace(());
+                self.send_sidecars_away(self.0.became_unready.clone());
             }
             (was_slow, was_ready) = (is_slow, is_ready);
             let leaders = self.0.owners.leaders();
@@ -187,6 +182,15 @@ impl<O: Owners> LeaseService<O> {
                 self.0.leaders.send_replace(leaders);
             }
         }
+    }
+
+    /// Recalls sub-leases, and then gives `signal`. Changes of leader do not wait for that.
+    fn send_sidecars_away(&self, signal: watch::Sender<()>) {
+        let relay = self.relay();
+        leasehold_task::spawn(async move {
+            relay.recall_sub_leases().await;
+            signal.send_replace(());
+        });
     }
 
     /// Serves a new stream on a task of its own.

@@ -62,11 +62,15 @@ impl Broker {
         Some(!region.is_empty() && **region != *self.region)
     }
 
+    /// A node that is not ready is none, because its sidecars are about to leave it.
+    fn is_broker_for(&self, key: Key) -> bool {
+        !self.region.is_empty() && self.is_remote(key) == Some(true) && self.cluster.health().is_ok()
+    }
+
     /// Answers a lease request by `deadline`, and gives a retry the same grant. `None`: the owner must answer what is left of it.
     pub(super) async fn serve(&self, lease: &mut LeaseWork, deadline: Instant) -> Option<Outcome> {
         let key = lease.ask.key;
-        let is_broker =
-            || lease.may_sub_lease && !self.region.is_empty() && self.is_remote(key) == Some(true);
+        let is_broker = || lease.may_sub_lease && self.is_broker_for(key);
         let LeaseRoute { is_brokered, other_reports } =
             lease.ask.route(|id| self.leases.has_sub_lease(key, id), is_broker);
         if !is_brokered {

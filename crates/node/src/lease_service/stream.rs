@@ -160,7 +160,7 @@ impl<O: Owners> SidecarStream<O> {
                     }
                     Event::Leaders(leaders) => self.leaders = takes_leaders.then_some(leaders),
                     Event::BecameSlow => self.go_away |= is_primary,
-                    Event::BecameUnready => self.not_ready_due |= takes_readiness,
+                    Event::BecameUnready => self.not_ready_due |= takes_readiness && !self.shared.owners.is_ready(),
                     Event::ShuttingDown => self.go_away = true,
                     Event::DrainExpired => return Err(Status::unavailable("the node is shutting down; try another one")),
                     Event::Disconnected => return Ok(()),

@@ -2,11 +2,12 @@
 
 use leasehold_client::Upstream as _;
 use leasehold_client::stream::{Address, NodeStream, StreamConfig};
+use leasehold_lease::recall::Notice;
 use leasehold_lease::{LeaseReply, Usage};
 use leasehold_model::ShardId;
 
 use super::cluster::{ThreeNodes, wait_until_nothing_missing};
-use super::edges::{Counter, counter, lease, remaining};
+use super::edges::{Counter, counter, lease, remaining, with_timeout};
 
 const RULES: &str = "{domain: d, limits: [{name: a, per: [user], limit: 3000/8760h, on_unavailable: deny}]}";
 
@@ -72,6 +73,26 @@ async fn a_sidecar_of_another_region_gets_leases_that_it_can_return_at_home() {
     let counter = counter(&stream, "u").await;
     move_leader(&three, stream.shard(counter.key), "b").await;
     assert!(lease(&stream, &counter, 1, 0, 20, Vec::new()).await.granted > 0);
+    assert!(!has_sub_leases(&three));
+    three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drained_broker_recalls_its_sub_leases_and_grants_no_more() {
+    let three = three_regions().await;
+    let stream = sidecar(&three, "a");
+    let (counter, mut notices) =
+        (counter(&stream, "u").await, stream.notices().expect("a stream has notices"));
+    move_leader(&three, stream.shard(counter.key), "b").await;
+    let usage = unused(&lease(&stream, &counter, 1, 0, 20, Vec::new()).await);
+
+    let (status, answer) =
+        three.admin_request(0, "POST", "/v1/members/a", r#"{"standing":"draining"}"#).await;
+
+    assert_eq!(status, 200, "{answer}");
+    let recall = Notice::Recall { key: counter.key, holder: stream.edge() };
+    assert_eq!(with_timeout(notices.recv()).await, Ok(recall));
+    assert!(lease(&stream, &counter, 2, 0, 20, usage).await.granted > 0);
     assert!(!has_sub_leases(&three));
     three.stop().await;
 }

@@ -35,7 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const SESSION: u128 = 0xed6e;
 const RULES: &str = "{domain: d, limits: [{name: a, per: [user], limit: 200/day, on_unavailable: deny}]}";
 
-async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+pub(super) async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     timeout(TIMEOUT, future).await.expect("it should not take so long")
 }
 
