@@ -80,6 +80,8 @@ async fn a_sidecar_of_another_region_gets_leases_that_it_can_return_at_home() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drained_broker_recalls_its_sub_leases_and_grants_no_more() {
     let three = three_regions().await;
+    // A node polls its readiness, and takes a drain right after its start for one from before.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     let stream = sidecar(&three, "a");
     let (counter, mut notices) =
         (counter(&stream, "u").await, stream.notices().expect("a stream has notices"));
