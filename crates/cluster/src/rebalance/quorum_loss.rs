@@ -18,10 +18,12 @@ use crate::peers::calls;
 
 /// Covers a leader's own wait for its last commit, and a round trip between regions.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Covers the rest of the caller's stop.
+const CLOSED_FOR: Duration = Duration::from_secs(2);
 
-/// Handles a `CLOSE_STANDING_LEASE` call. It does nothing unless this node leads the group.
+/// Handles a `CLOSE_STANDING_LEASE` call. Followers get it too, because one may be taking the group over.
 pub(crate) async fn answer(context: Arc<Context>, call: Incoming) -> Result<Bytes, Refusal> {
-    context.leaders.close_standing_lease_once_serving(call.group).await;
+    context.leaders.keep_standing_lease_closed(call.group, CLOSED_FOR).await;
     Ok(Bytes::new())
 }
 

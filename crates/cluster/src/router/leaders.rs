@@ -55,7 +55,7 @@ pub(crate) struct Leaders {
     pub(super) meters: Arc<Meters>,
     /// The latency from an entry's proposal until it is applied.
     pub(super) commits: Durations,
-    /// Every shard that this node has led since startup.
+    /// Every shard that this node has led since startup, or [kept closed](Self::keep_standing_lease_closed).
     shards: RwLock<BTreeMap<ShardId, Arc<LedShard>>>,
     stop: CancellationToken,
 }
@@ -68,6 +68,8 @@ struct LedShard {
     /// The commit task found that this node does not serve the shard, and may have left work undone. Changed
     /// under the lock of `leader`.
     is_suspended: AtomicBool,
+    /// Unlike [`Leader::close`], this outlasts a term.
+    closed_until: Mutex<Instant>,
 }
 
 impl Leaders {
@@ -277,21 +279,12 @@ impl Leaders {
         self.await_closed(group, Leader::close).await;
     }
 
-    /// The same for a shard that this node may just have been given.
-    pub(crate) async fn close_standing_lease_once_serving(self: &Arc<Self>, group: GroupId) {
-        let groups = &self.local_groups;
-        let takeover = async {
-            while groups.runner.is_changing_leader(group)
-                || (groups.runner.leader(group) == Some(groups.node)
-                    && groups.term_and_stamp(group).is_none())
-            {
-                sleep(CLOSE_POLL).await;
-            }
-        };
-        let _ = timeout(CLOSE_MAX, takeover).await;
-        // Its first request would otherwise create a leader that is not closed.
-        drop(group.shard().and_then(|shard| self.led_shard(shard)));
-        self.close_standing_lease(group).await;
+    /// The same, and takes no standing lease for `duration`, even if this node becomes the shard's leader only meanwhile.
+    pub(crate) async fn keep_standing_lease_closed(self: &Arc<Self>, group: GroupId, duration: Duration) {
+        if let Some(led) = group.shard().and_then(|shard| self.hosted_shard(shard)) {
+            *led.closed_until.lock() = Instant::now() + duration;
+            self.close_standing_lease(group).await;
+        }
     }
 
     /// The same for a backup, after which the leader soon answers from memory again.
@@ -330,7 +323,12 @@ impl Leaders {
         if let Some(led) = self.shards.read().get(&shard) {
             return Some(Arc::clone(led));
         }
-        let group = Some(GroupId::of_shard(shard)).filter(|&group| self.local_groups.serves(group))?;
+        self.local_groups.serves(GroupId::of_shard(shard)).then(|| self.hosted_shard(shard))?
+    }
+
+    /// The same for any shard of which this node has a replica.
+    fn hosted_shard(self: &Arc<Self>, shard: ShardId) -> Option<Arc<LedShard>> {
+        let group = GroupId::of_shard(shard);
         let bounds = self.local_groups.runner.with_machine(group, ShardMachine::bounds)?;
         let mut shards = self.shards.write();
         let led = shards.entry(shard).or_insert_with(|| {
@@ -340,6 +338,7 @@ impl Leaders {
                 leader,
                 work: Notify::new(),
                 is_suspended: AtomicBool::new(false),
+                closed_until: Mutex::new(Instant::now()),
             });
             leasehold_task::spawn(Arc::clone(self).commit_until_stopped(Arc::clone(&led)));
             led
@@ -432,6 +431,9 @@ impl Leaders {
                     .after(self.local_groups.runner.until_heartbeat())
                     .before(FLUSH_BEFORE_HEARTBEAT);
                 leader.set_round(flush_at);
+                if let Some(left) = led.closed_until.lock().checked_duration_since(Instant::now()) {
+                    leader.close_for(replica, Nanos::from(left));
+                }
                 (leader.poll(replica), replica.at)
             };
             let pause = match self.with_serving_leader(led, poll) {

@@ -119,18 +119,20 @@ async fn a_handover_costs_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_closed_before_its_first_request_takes_no_standing_lease() {
+async fn a_follower_that_is_kept_closed_takes_no_standing_lease_as_the_next_leader() {
     let nodes = TestCluster::with_shards(1).await;
     let leader = nodes.leader_of_shard(0).await;
-    let (router, began) = (nodes.router(leader), tokio::time::Instant::now());
+    let successor = leader % 3 + 1;
+    let router = nodes.router(successor);
+    router.leaders().keep_standing_lease_closed(GROUP, Duration::from_secs(3_600)).await;
 
-    router.leaders().close_standing_lease_once_serving(GROUP).await;
+    nodes.router(leader).leaders().transfer_leadership(GROUP, NodeId(successor), TEST_TIMEOUT).await.unwrap();
 
     for _ in 0..10 {
         assert!(acquire(&router, one_token_per_key(None, &limit(), &[key_on_shard(0, 1)])).await.admitted);
     }
-    let is_still_closed = began.elapsed() < Duration::from_secs(2);
-    assert!(router.counts().of(Count::Unlogged) == 0 || !is_still_closed);
+    assert_eq!(nodes.leader_of_shard(0).await, successor);
+    assert_eq!(router.counts().of(Count::Unlogged), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
