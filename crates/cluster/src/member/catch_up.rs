@@ -14,7 +14,7 @@ use leasehold_placement::NodeState;
 use tokio::time::{Instant, sleep};
 
 use super::replicas::{REPEATED_ALARM_DURATION, STUCK_AFTER};
-use super::{Inner, contact, each_second};
+use super::{Inner, contact, drain, each_second};
 use crate::inspect::group_view::GroupView;
 use crate::inspect::status::{self, Statuses};
 use crate::warnings::alarms::Alarm;
@@ -59,6 +59,10 @@ pub(super) async fn watch(inner: Arc<Inner>) {
             }
             if progress.control_caught_up_at.is_some() {
                 inner.readiness.set_control_caught_up();
+                // This precedes readiness. Without the control leader, a drain may not have arrived yet.
+                if !may_serve_alone && !drain::is_draining(&control, progress.me) {
+                    inner.readiness.set_started_undrained();
+                }
             }
             inner.readiness.set_caught_up(state);
             sleep(CHECK_EVERY).await;

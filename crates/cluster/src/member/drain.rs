@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leasehold_consensus::types::GroupId;
-use leasehold_control::Command;
+use leasehold_control::{Command, Control};
+use leasehold_model::NodeId;
 use leasehold_placement::NodeState;
 use tokio::time::{Instant, sleep};
 
@@ -50,28 +51,29 @@ fn leads_any(services: &Services) -> bool {
     services.runner.groups().into_iter().any(|group| services.runner.is_leader(group))
 }
 
-/// A drain prepares for a stop, so a restart ends it.
+pub(super) fn is_draining(control: &Control, node: NodeId) -> bool {
+    control.nodes().get(&node).is_some_and(|record| record.standing == NodeState::Draining)
+}
+
+/// A drain prepares for a stop, so a restart ends it. One that comes after the node got ready stays.
 async fn end_earlier_drain(inner: &Inner, services: &Services) {
     caught_up(inner, services).await;
     let node = inner.data.node();
-    loop {
-        let standing = inner.control.borrow().nodes().get(&node).map(|known| known.standing);
-        if standing != Some(NodeState::Draining) {
-            return;
-        }
+    while is_draining(&inner.control.borrow(), node) && !inner.readiness.has_started_undrained() {
         let by = "the node: it was restarted".into();
         let activate = Command::SetStanding { node, standing: NodeState::Active, by };
-        if let Err(error) = services.router.command(activate, Instant::now() + COMMAND_TIMEOUT).await {
-            tracing::debug!(%error, "could not end the drain from before the restart");
+        match services.router.command(activate, Instant::now() + COMMAND_TIMEOUT).await {
+            Ok(_) => return,
+            Err(error) => tracing::debug!(%error, "could not end the drain from before the restart"),
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits until this node has applied what the control group had committed at first contact. A drain in those entries
-/// predates this start.
+/// Waits until this node knows of any drain from before its start: it has applied what the control group had committed at
+/// first contact.
 async fn caught_up(inner: &Inner, services: &Services) {
-    loop {
+    while !inner.readiness.has_started_undrained() {
         let status = services.runner.status(GroupId::CONTROL).await;
         let applied = status.as_ref().and_then(|status| status.applied);
         let committed = match &status {

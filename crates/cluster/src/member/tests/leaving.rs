@@ -1,5 +1,6 @@
 //! Nodes that give up their replicas.
 
+use futures_util::future::join_all;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Reply};
 use leasehold_model::NodeId;
@@ -67,6 +68,22 @@ async fn a_decommissioned_node_is_unhealthy_so_that_its_sidecars_leave() {
     assert_eq!(nodes[0].command(leave, Instant::now() + TEST_TIMEOUT).await, Ok(Reply::Done));
     until("it has left", async || *nodes[3].left().borrow()).await;
     assert!(nodes[3].health().is_err_and(|why| why.contains("decommissioned")), "{:?}", nodes[3].health());
+    stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_stays_if_it_comes_as_soon_as_the_node_is_ready() {
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(5);
+    let nodes = start_all(&setups).await;
+    let drain_once_ready = async |node: &Cluster| {
+        await_healthy(std::slice::from_ref(node)).await;
+        let drain =
+            Command::SetStanding { node: node.node(), standing: NodeState::Draining, by: "a test".into() };
+        assert_eq!(node.command(drain, Instant::now() + TEST_TIMEOUT).await, Ok(Reply::Done));
+        until("it is drained", async || node.health().is_err_and(|why| why.contains("drained"))).await;
+    };
+    join_all(nodes[2..].iter().map(drain_once_ready)).await;
     stop_all(&nodes).await;
 }
 
