@@ -20,6 +20,7 @@ mod stream;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -110,6 +111,8 @@ struct Shared<O> {
     became_slow: watch::Sender<()>,
     /// Signalled when the node is no longer ready. Its sidecars then look for one that is.
     became_unready: watch::Sender<()>,
+    /// Whether the node was ready at the last poll, or when a stream began since.
+    was_ready: AtomicBool,
     rules: Arc<RulesInForce>,
     meters: Arc<SidecarStreamMeters>,
     names: Arc<EdgeNames>,
@@ -141,6 +144,7 @@ impl<O: Owners> LeaseService<O> {
             leaders: watch::Sender::default(),
             became_slow: watch::Sender::default(),
             became_unready: watch::Sender::default(),
+            was_ready: AtomicBool::new(false),
             rules,
             meters,
             names,
@@ -167,16 +171,16 @@ impl<O: Owners> LeaseService<O> {
 
     /// Tells sidecars of changes of leader, and when to leave, until `stop`.
     pub(crate) async fn announce_leaders(self, stop: CancellationToken) {
-        let (mut was_slow, mut was_ready) = (false, true);
+        let mut was_slow = false;
         while stop.run_until_cancelled(tokio::time::sleep(LEADERS_INTERVAL)).await.is_some() {
             let (is_slow, is_ready) = (self.0.owners.is_slow(), self.0.owners.is_ready());
             if is_slow && !was_slow {
                 self.send_sidecars_away(self.0.became_slow.clone());
             }
-            if was_ready && !is_ready {
+            if self.0.was_ready.swap(is_ready, Relaxed) && !is_ready {
                 self.send_sidecars_away(self.0.became_unready.clone());
             }
-            (was_slow, was_ready) = (is_slow, is_ready);
+            was_slow = is_slow;
             let leaders = self.0.owners.leaders();
             if *self.0.leaders.borrow() != leaders {
                 self.0.leaders.send_replace(leaders);

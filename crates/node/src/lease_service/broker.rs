@@ -7,11 +7,12 @@
 //! Only owners assign fallback slots, so those requests bypass the broker.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_client::{LeaseError, UpstreamRequest};
 use leasehold_cluster::{Cluster, Phase};
 use leasehold_decide::LeaseSettings;
-use leasehold_lease::LeaseRoute;
+use leasehold_lease::{LIFETIME_DEFAULT, LeaseRoute};
 use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
 use leasehold_model::Key;
 use leasehold_shard::Batch;
@@ -19,7 +20,7 @@ use leasehold_wire::lease::{Outcome, UndecidedReason};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::TIMEOUT_MAX;
+use super::Owners;
 use super::plan::LeaseWork;
 use crate::authority::{ClusterAuthority, NodeLeases};
 
@@ -59,18 +60,19 @@ impl Broker {
         };
         let leader = self.cluster.leader(control.layout()?.shards.of(key))?;
         let region = &control.nodes().get(&leader)?.region;
-        Some(!region.is_empty() && **region != *self.region)
-    }
-
-    /// A node that is not ready is none, because its sidecars are about to leave it.
-    fn is_broker_for(&self, key: Key) -> bool {
-        !self.region.is_empty() && self.is_remote(key) == Some(true) && self.cluster.health().is_ok()
+        Some(!region.is_empty() && !self.region.is_empty() && **region != *self.region)
     }
 
     /// Answers a lease request by `deadline`, and gives a retry the same grant. `None`: the owner must answer what is left of it.
-    pub(super) async fn serve(&self, lease: &mut LeaseWork, deadline: Instant) -> Option<Outcome> {
+    pub(super) async fn serve(
+        &self,
+        owners: &impl Owners,
+        lease: &mut LeaseWork,
+        deadline: Instant,
+    ) -> Option<Outcome> {
         let key = lease.ask.key;
-        let is_broker = || lease.may_sub_lease && self.is_broker_for(key);
+        // The sidecars of a node that is not ready are about to leave it.
+        let is_broker = || lease.may_sub_lease && self.is_remote(key) == Some(true) && owners.is_ready();
         let LeaseRoute { is_brokered, other_reports } =
             lease.ask.route(|id| self.leases.has_sub_lease(key, id), is_broker);
         if !is_brokered {
@@ -78,12 +80,11 @@ impl Broker {
             return None;
         }
         if let Some(reports) = other_reports {
-            // The sidecar's tokens do not wait for the other region.
+            // The sidecar's tokens do not wait for the other region. The report is of use until its leases expire.
             let (cluster, batch) =
                 (self.cluster.clone(), Batch::of_lease(lease.id, lease.spec.clone(), reports, None));
-            leasehold_task::spawn(
-                async move { drop(cluster.propose(batch, Instant::now() + TIMEOUT_MAX).await) },
-            );
+            let expiry = Instant::now() + Duration::from_nanos(LIFETIME_DEFAULT.0);
+            leasehold_task::spawn(async move { drop(cluster.propose(batch, expiry).await) });
         }
         let (spec, ask) = (Arc::new(lease.spec.clone()), lease.ask.clone());
         let request = UpstreamRequest { id: lease.id, spec, terms: UNUSED_SETTINGS, ask };

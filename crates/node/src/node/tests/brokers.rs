@@ -4,7 +4,6 @@ use leasehold_client::Upstream as _;
 use leasehold_client::stream::{Address, NodeStream, StreamConfig};
 use leasehold_lease::recall::Notice;
 use leasehold_lease::{LeaseReply, Usage};
-use leasehold_model::ShardId;
 
 use super::cluster::{ThreeNodes, wait_until_nothing_missing};
 use super::edges::{Counter, counter, lease, remaining, with_timeout};
@@ -22,16 +21,6 @@ fn sidecar(three: &ThreeNodes, region: &str) -> NodeStream {
     let addresses = vec![Address::Tcp(three.nodes[0].as_ref().expect("it runs").client_addr().to_string())];
     let region = Some(region.to_owned());
     NodeStream::open(StreamConfig { addresses, region, name: "test".into(), credentials: None })
-}
-
-async fn move_leader(three: &ThreeNodes, ShardId(shard): ShardId, to: &str) {
-    let (path, body) = (format!("/v1/shards/{shard}/leader"), format!(r#"{{"to":"{to}"}}"#));
-    // A move is refused during an election.
-    wait_until_nothing_missing(async || {
-        let (status, answer) = three.admin_request(0, "POST", &path, &body).await;
-        (status != 200).then_some(answer)
-    })
-    .await;
 }
 
 fn has_sub_leases(three: &ThreeNodes) -> bool {
@@ -57,7 +46,7 @@ async fn a_return_beside_a_request_for_tokens_reaches_the_former_grantor() {
     let counter = counter(&stream, "u").await;
     let mut usage = Vec::new();
     for (seq, leader) in (1..).zip(["a", "b", "a"]) {
-        move_leader(&three, stream.shard(counter.key), leader).await;
+        three.move_leader(stream.shard(counter.key), leader).await;
         usage = unused(&lease(&stream, &counter, seq, 0, 20, usage).await);
         assert_eq!(has_sub_leases(&three), leader == "b");
     }
@@ -71,7 +60,7 @@ async fn a_sidecar_of_another_region_gets_leases_that_it_can_return_at_home() {
     let three = three_regions().await;
     let stream = sidecar(&three, "c");
     let counter = counter(&stream, "u").await;
-    move_leader(&three, stream.shard(counter.key), "b").await;
+    three.move_leader(stream.shard(counter.key), "b").await;
     assert!(lease(&stream, &counter, 1, 0, 20, Vec::new()).await.granted > 0);
     assert!(!has_sub_leases(&three));
     three.stop().await;
@@ -80,12 +69,10 @@ async fn a_sidecar_of_another_region_gets_leases_that_it_can_return_at_home() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drained_broker_recalls_its_sub_leases_and_grants_no_more() {
     let three = three_regions().await;
-    // A node polls its readiness, and takes a drain right after its start for one from before.
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     let stream = sidecar(&three, "a");
     let (counter, mut notices) =
         (counter(&stream, "u").await, stream.notices().expect("a stream has notices"));
-    move_leader(&three, stream.shard(counter.key), "b").await;
+    three.move_leader(stream.shard(counter.key), "b").await;
     let usage = unused(&lease(&stream, &counter, 1, 0, 20, Vec::new()).await);
 
     let (status, answer) =

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicU16;
 
+use leasehold_model::ShardId;
 use tempfile::TempDir;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -93,6 +94,17 @@ impl ThreeNodes {
     ) -> (u16, String) {
         let node = self.nodes[index].as_ref().expect("it runs");
         http_request(node.admin_addr(), method, path, body).await
+    }
+
+    pub(super) async fn move_leader(&self, ShardId(shard): ShardId, to: &str) {
+        let (path, body) = (format!("/v1/shards/{shard}/leader"), format!(r#"{{"to":"{to}"}}"#));
+        // A move is refused during an election.
+        wait_until_nothing_missing(async || {
+            let (status, answer) = self.admin_request(0, "POST", &path, &body).await;
+            assert!(status == 200 || status == 409, "{answer}");
+            (status != 200).then_some(answer)
+        })
+        .await;
     }
 
     async fn check(&self, index: usize, user: &str) -> u16 {
@@ -321,13 +333,7 @@ async fn an_operator_sees_moves_and_drains() {
     let (status, answer) = post(&three, "/v1/shards/9/leader", r#"{"to":"b"}"#).await;
     assert!(status == 404 && answer.contains("0 to 3"), "{answer}");
     assert_eq!(post(&three, "/v1/shards/1/leader", r#"{"to":"nobody"}"#).await.0, 404);
-    // A move is refused during an election.
-    wait_until_nothing_missing(async || {
-        let (status, answer) = post(&three, "/v1/shards/1/leader", r#"{"to":"b"}"#).await;
-        assert!(status == 200 || status == 409, "{answer}");
-        (status != 200).then_some(answer)
-    })
-    .await;
+    three.move_leader(ShardId(1), "b").await;
     let (status, answer) = three.admin_request(0, "DELETE", "/v1/members/c", "").await;
     assert!(status == 409 && answer.contains("c still holds"), "{answer}");
     assert_eq!(post(&three, "/v1/members/c", r#"{"standing":"draining"}"#).await.0, 200);
