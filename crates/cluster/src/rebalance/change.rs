@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -123,9 +124,9 @@ async fn transfer_unless_unwilling(
     transfer(context, group, to, within.saturating_sub(began.elapsed())).await
 }
 
-/// Answers [`check_willing_to_lead`]: `Done` if this node leads, `NotLeader` if it is willing, and `Refused` otherwise.
+/// Answers [`check_willing_to_lead`]: `Done` if this node leads and is not stopping, `NotLeader` if it is willing, and `Refused` otherwise.
 fn check_can_lead(context: &Context, group: GroupId) -> ChangeReply {
-    if context.runner.is_leader(group) {
+    if context.runner.is_leader(group) && !context.stopping.load(Ordering::SeqCst) {
         return ChangeReply::Done;
     }
     if context.runner.needs_relays(group) {

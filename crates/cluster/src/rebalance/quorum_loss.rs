@@ -35,7 +35,7 @@ pub(crate) async fn prepare(context: &Context) {
     let peers = shards.iter().flat_map(|(_, placement)| placement.replicas.iter().copied());
     let peers: BTreeSet<_> = peers.filter(|&node| node != me && context.connected(node)).collect();
     let stays = async |&node: &NodeId| {
-        // A node that is stopping too has handed this group over, and refuses to lead it.
+        // A node that is stopping too refuses to lead any group.
         let willing = timeout(ASK_TIMEOUT, check_willing_to_lead(context, GroupId::CONTROL, node)).await;
         (willing == Ok(Ok(()))).then_some(node)
     };

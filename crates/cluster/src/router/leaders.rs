@@ -35,6 +35,8 @@ const SUSPENDED_POLL: Duration = Duration::from_millis(20);
 const CLOSE_MAX: Duration = Duration::from_millis(500);
 /// Long enough for a backup's thread to take its view of the shard.
 const BACKUP_PAUSE: Nanos = Nanos::from_millis(50);
+/// Longer than a node takes to stop.
+const STOP_MAX: Duration = Duration::from_secs(3_600);
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 
 /// Usage is flushed this long before the node's heartbeats, which those entries then replace.
@@ -70,6 +72,13 @@ struct LedShard {
     is_suspended: AtomicBool,
     /// Unlike [`Leader::close`], this outlasts a term.
     closed_until: Mutex<Instant>,
+}
+
+impl LedShard {
+    fn keep_closed_until(&self, end: Instant) {
+        let mut closed_until = self.closed_until.lock();
+        *closed_until = end.max(*closed_until);
+    }
 }
 
 impl Leaders {
@@ -275,14 +284,14 @@ impl Leaders {
     }
 
     /// Commits a shard's usage and closes its standing lease, so that handing it over costs its counters nothing.
-    pub(crate) async fn close_standing_lease(&self, group: GroupId) {
+    async fn close_standing_lease(&self, group: GroupId) {
         self.await_closed(group, Leader::close).await;
     }
 
     /// The same, and takes no standing lease for `duration`, even if this node becomes the shard's leader only meanwhile.
     pub(crate) async fn keep_standing_lease_closed(self: &Arc<Self>, group: GroupId, duration: Duration) {
         if let Some(led) = group.shard().and_then(|shard| self.hosted_shard(shard)) {
-            *led.closed_until.lock() = Instant::now() + duration;
+            led.keep_closed_until(Instant::now() + duration);
             self.close_standing_lease(group).await;
         }
     }
@@ -307,10 +316,10 @@ impl Leaders {
         }
     }
 
-    /// [`Self::close_standing_lease`] for every shard, before the node stops.
-    pub(crate) async fn close_standing_leases(&self) {
-        join_all(self.local_groups.runner.groups().into_iter().map(|group| self.close_standing_lease(group)))
-            .await;
+    /// Closes the standing leases of all shards before the node stops, even of those whose handover to it is under way.
+    pub(crate) async fn close_standing_leases(self: &Arc<Self>) {
+        let groups = self.local_groups.runner.groups().into_iter();
+        join_all(groups.map(|group| self.keep_standing_lease_closed(group, STOP_MAX))).await;
     }
 
     #[cfg(test)]
@@ -318,7 +327,7 @@ impl Leaders {
         self.shards.read().get(&shard).is_some_and(|led| led.leader.lock().has_work())
     }
 
-    /// The shard's leader state, created on first use. `None` if this node has never served the shard.
+    /// The shard's leader state, created on first use. `None` if it has none yet, and this node does not serve the shard.
     fn led_shard(self: &Arc<Self>, shard: ShardId) -> Option<Arc<LedShard>> {
         if let Some(led) = self.shards.read().get(&shard) {
             return Some(Arc::clone(led));
