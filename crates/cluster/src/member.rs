@@ -410,8 +410,8 @@ impl Inner {
         }
         if self.drained.load(Ordering::SeqCst) {
             return Err(
-                "the node is drained: it leads nothing; end it with `leasehold members activate`, or \
-                        restart the node"
+                "the node is drained: it gives up every shard that another node can lead; end it with \
+                        `leasehold members activate`, or restart the node"
                     .to_owned(),
             );
         }

@@ -40,6 +40,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
         let mut progress = Progress {
             me: inner.data.node(),
             targets: BTreeMap::new(),
+            follows_control_leader: false,
             control_caught_up_at: None,
             was_empty: false,
         };
@@ -49,7 +50,10 @@ pub(super) async fn watch(inner: Arc<Inner>) {
             let statuses = services.coordinator.statuses(STATUS_TIMEOUT).await;
             let control = Arc::clone(&inner.control.borrow());
             let may_serve_alone = began.elapsed() >= QUORUM_WAIT_MAX && contact::has_regional_quorums(&inner);
-            let state = progress.check(&control, &statuses, may_serve_alone, Instant::now());
+            let mut state = progress.check(&control, &statuses, may_serve_alone, Instant::now());
+            if progress.follows_control_leader {
+                state = state.and(drain::check_earlier_drain(&inner, &control));
+            }
             if let Some(why) = state.as_ref().err().filter(|_| began.elapsed() >= STUCK_AFTER) {
                 inner.alarms.raise(
                     Alarm::Lagging,
@@ -59,10 +63,6 @@ pub(super) async fn watch(inner: Arc<Inner>) {
             }
             if progress.control_caught_up_at.is_some() {
                 inner.readiness.set_control_caught_up();
-                // This precedes readiness. Without the control leader, a drain may not have arrived yet.
-                if !may_serve_alone && !drain::is_draining(&control, progress.me) {
-                    inner.readiness.set_started_undrained();
-                }
             }
             inner.readiness.set_caught_up(state);
             sleep(CHECK_EVERY).await;
@@ -74,6 +74,8 @@ struct Progress {
     me: NodeId,
     /// Each group's commit index when it was first checked. A fixed target is reached under any load.
     targets: BTreeMap<GroupId, u64>,
+    /// As of the last check.
+    follows_control_leader: bool,
     /// When the control group's replica had caught up.
     control_caught_up_at: Option<Instant>,
     /// Whether the node has been without shards since then, as a new node is at first.
@@ -90,9 +92,10 @@ impl Progress {
         now: Instant,
     ) -> Result<(), String> {
         let leaders = status::leader_views(statuses);
-        let current = leaders
-            .get(&GroupId::CONTROL)
-            .map_or(may_serve_alone, |view| self.follows(GroupId::CONTROL, view, statuses));
+        let follows =
+            leaders.get(&GroupId::CONTROL).map(|view| self.follows(GroupId::CONTROL, view, statuses));
+        self.follows_control_leader = follows == Some(true);
+        let current = follows.unwrap_or(may_serve_alone);
         if !current || !control.nodes().contains_key(&self.me) || is_dead(control, self.me) {
             return Err("this node is catching up with the control group".to_owned());
         }

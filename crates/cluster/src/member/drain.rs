@@ -32,7 +32,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
         let drained = standing == Some(NodeState::Draining);
         if inner.drained.swap(drained, Ordering::SeqCst) != drained {
             let state =
-                if drained { "drained: it isn't ready and leads nothing" } else { "no longer drained" };
+                if drained { "drained: it isn't ready and gives up its shards" } else { "no longer drained" };
             tracing::info!("this node is {state}");
         }
         // Its peers no longer send checks to a dead node.
@@ -51,29 +51,40 @@ fn leads_any(services: &Services) -> bool {
     services.runner.groups().into_iter().any(|group| services.runner.is_leader(group))
 }
 
-pub(super) fn is_draining(control: &Control, node: NodeId) -> bool {
+fn is_draining(control: &Control, node: NodeId) -> bool {
     control.nodes().get(&node).is_some_and(|record| record.standing == NodeState::Draining)
 }
 
-/// A drain prepares for a stop, so a restart ends it. One that comes after the node got ready stays.
+/// Holds readiness back while a drain from before the start is in force, so that none is ended that comes later. `control`
+/// must have caught up with its leader.
+pub(super) fn check_earlier_drain(inner: &Inner, control: &Control) -> Result<(), String> {
+    if is_draining(control, inner.data.node()) && !inner.readiness.has_earlier_drain_ended() {
+        return Err("this node is ending its drain from before the start".to_owned());
+    }
+    inner.readiness.set_earlier_drain_ended();
+    Ok(())
+}
+
+/// A drain prepares for a stop, so a restart ends it.
 async fn end_earlier_drain(inner: &Inner, services: &Services) {
     caught_up(inner, services).await;
     let node = inner.data.node();
-    while is_draining(&inner.control.borrow(), node) && !inner.readiness.has_started_undrained() {
+    while is_draining(&inner.control.borrow(), node) && !inner.readiness.has_earlier_drain_ended() {
         let by = "the node: it was restarted".into();
         let activate = Command::SetStanding { node, standing: NodeState::Active, by };
         match services.router.command(activate, Instant::now() + COMMAND_TIMEOUT).await {
-            Ok(_) => return,
+            Ok(_) => break,
             Err(error) => tracing::debug!(%error, "could not end the drain from before the restart"),
         }
         sleep(POLL_INTERVAL).await;
     }
+    inner.readiness.set_earlier_drain_ended();
 }
 
 /// Waits until this node knows of any drain from before its start: it has applied what the control group had committed at
 /// first contact.
 async fn caught_up(inner: &Inner, services: &Services) {
-    while !inner.readiness.has_started_undrained() {
+    while !inner.readiness.has_earlier_drain_ended() {
         let status = services.runner.status(GroupId::CONTROL).await;
         let applied = status.as_ref().and_then(|status| status.applied);
         let committed = match &status {

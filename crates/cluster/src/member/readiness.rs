@@ -32,8 +32,8 @@ struct State {
     caught_up: Option<Result<(), String>>,
     /// Whether the control group's replica has caught up since the start.
     control_caught_up: bool,
-    /// The node was not drained when it had caught up with the control leader.
-    started_undrained: bool,
+    /// Whether it is known that no drain from before the start is left.
+    earlier_drain_ended: bool,
     /// The newest rules version, and when it arrived.
     rules: Option<(RulesVersion, BootTime)>,
 }
@@ -93,12 +93,12 @@ impl Readiness {
         self.0.lock().control_caught_up = true;
     }
 
-    pub(super) fn has_started_undrained(&self) -> bool {
-        self.0.lock().started_undrained
+    pub(super) fn has_earlier_drain_ended(&self) -> bool {
+        self.0.lock().earlier_drain_ended
     }
 
-    pub(super) fn set_started_undrained(&self) {
-        self.0.lock().started_undrained = true;
+    pub(super) fn set_earlier_drain_ended(&self) {
+        self.0.lock().earlier_drain_ended = true;
     }
 
     pub(super) fn set_caught_up(&self, state: Result<(), String>) {

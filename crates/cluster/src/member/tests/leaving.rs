@@ -1,6 +1,5 @@
 //! Nodes that give up their replicas.
 
-use futures_util::future::join_all;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Reply};
 use leasehold_model::NodeId;
@@ -48,6 +47,20 @@ async fn a_leader_that_has_to_leave_passes_over_a_successor_that_is_stopping() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_leader_does_not_count_as_willing_to_lead() {
+    let _permit = limit_concurrent_clusters().await;
+    let setups = seed_setups(3);
+    let nodes = leader_first(start_all(&setups).await).await;
+    // The leader goes last, and so finds no successor.
+    for node in nodes.iter().rev() {
+        node.hand_over(TEST_TIMEOUT).await;
+    }
+    let reply = request(&nodes[1], nodes[0].node(), Change::Transfer(nodes[0].node())).await;
+    assert_eq!(reply, ChangeReply::Refused("the node is stopping".to_owned()));
+    stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_does_not_remove_itself_without_a_handover() {
     let _permit = limit_concurrent_clusters().await;
     let setups = seed_setups(3);
@@ -74,8 +87,8 @@ async fn a_decommissioned_node_is_unhealthy_so_that_its_sidecars_leave() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_stays_if_it_comes_as_soon_as_the_node_is_ready() {
     let _permit = limit_concurrent_clusters().await;
-    let setups = seed_setups(5);
-    let nodes = start_all(&setups).await;
+    let setups = seed_setups(3);
+    let mut nodes = start_all(&setups).await;
     let drain_once_ready = async |node: &Cluster| {
         await_healthy(std::slice::from_ref(node)).await;
         let drain =
@@ -83,7 +96,10 @@ async fn a_drain_stays_if_it_comes_as_soon_as_the_node_is_ready() {
         assert_eq!(node.command(drain, Instant::now() + TEST_TIMEOUT).await, Ok(Reply::Done));
         until("it is drained", async || node.health().is_err_and(|why| why.contains("drained"))).await;
     };
-    join_all(nodes[2..].iter().map(drain_once_ready)).await;
+    drain_once_ready(&nodes[2]).await;
+    nodes[2].shutdown().await;
+    nodes[2] = setups[2].start().await;
+    drain_once_ready(&nodes[2]).await;
     stop_all(&nodes).await;
 }
 
