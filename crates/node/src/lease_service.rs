@@ -111,7 +111,7 @@ struct Shared<O> {
     became_slow: watch::Sender<()>,
     /// Signalled when the node is no longer ready. Its sidecars then look for one that is.
     became_unready: watch::Sender<()>,
-    /// Whether the node was ready at the last poll, or when a stream began since.
+    /// Whether the node was ready at the last poll, or when a stream or the broker has asked since.
     was_ready: AtomicBool,
     rules: Arc<RulesInForce>,
     meters: Arc<SidecarStreamMeters>,
@@ -122,6 +122,14 @@ struct Shared<O> {
     request_permits: Arc<Semaphore>,
     /// Cancelled at shutdown, which sends `GoAway` on every stream.
     draining: CancellationToken,
+}
+
+impl<O: Owners> Shared<O> {
+    fn is_ready(&self) -> bool {
+        let is_ready = self.owners.is_ready();
+        self.was_ready.fetch_or(is_ready, Relaxed);
+        is_ready
+    }
 }
 
 impl<O: Owners> LeaseService<O> {

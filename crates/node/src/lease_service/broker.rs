@@ -20,7 +20,6 @@ use leasehold_wire::lease::{Outcome, UndecidedReason};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::Owners;
 use super::plan::LeaseWork;
 use crate::authority::{ClusterAuthority, NodeLeases};
 
@@ -66,13 +65,13 @@ impl Broker {
     /// Answers a lease request by `deadline`, and gives a retry the same grant. `None`: the owner must answer what is left of it.
     pub(super) async fn serve(
         &self,
-        owners: &impl Owners,
         lease: &mut LeaseWork,
         deadline: Instant,
+        is_ready: impl Fn() -> bool,
     ) -> Option<Outcome> {
         let key = lease.ask.key;
         // The sidecars of a node that is not ready are about to leave it.
-        let is_broker = || lease.may_sub_lease && self.is_remote(key) == Some(true) && owners.is_ready();
+        let is_broker = || lease.may_sub_lease && self.is_remote(key) == Some(true) && is_ready();
         let LeaseRoute { is_brokered, other_reports } =
             lease.ask.route(|id| self.leases.has_sub_lease(key, id), is_broker);
         if !is_brokered {

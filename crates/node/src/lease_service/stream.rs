@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Fuse, FusedFuture as _};
@@ -135,9 +134,7 @@ impl<O: Owners> SidecarStream<O> {
             (events::subscribe(&self.shared, responses), self.role == Role::Primary);
         let takes_readiness = is_primary && self.level >= COPIES_LEVEL;
         // It may have changed since the stream's headers were sent.
-        let is_ready = self.shared.owners.is_ready();
-        self.shared.was_ready.fetch_or(is_ready, Relaxed);
-        self.not_ready_due = takes_readiness && !is_ready;
+        self.not_ready_due = !self.shared.is_ready() && takes_readiness;
         let takes_leaders = is_primary && self.level >= DIRECT_LEVEL;
         // The relay passes owners' notices on to sidecars. A subscription replaces the sidecar's earlier one, so a direct
         // stream gets a closed channel.
@@ -430,7 +427,7 @@ async fn execute<O: Owners>(shared: &Shared<O>, work: Option<Work>, deadline: In
         Some(Work::Preview(limits, acquire)) => shared.owners.peek(limits, acquire, deadline).await,
         Some(Work::Lease(mut lease)) => {
             if let Some(broker) = &shared.broker
-                && let Some(outcome) = broker.serve(&*shared.owners, &mut lease, deadline).await
+                && let Some(outcome) = broker.serve(&mut lease, deadline, || shared.is_ready()).await
             {
                 return outcome;
             }
