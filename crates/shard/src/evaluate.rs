@@ -351,11 +351,23 @@ impl<'a> Evaluator<'a> {
         if operation == Operation::Inspect {
             return Ok(self.inspect(i, demand, spec));
         }
-        let Some(block_for) = spec.limit.block_for().filter(|_| operation != Operation::Refund) else {
+        let sees_lockouts = operation != Operation::Refund || self.shard.replication.has_feature_level_10();
+        let Some(block_for) = spec.limit.block_for().filter(|_| sees_lockouts) else {
             return Ok(self.perform(i, demand, operation));
         };
         let locked_key = self.shard.locked_key(demand);
-        if let Some(left) = self.shard.locked_for(locked_key, block_for, self.at) {
+        let locked_for = self.shard.locked_for(locked_key, block_for, self.at);
+        if operation == Operation::Refund {
+            // It succeeds, but its tokens cannot be used before a lockout ends.
+            let refund @ Decision { allowed, granted, retry_after, .. } = self.perform(i, demand, operation);
+            return Ok(locked_for.map_or(refund, |left| Decision {
+                allowed,
+                granted,
+                retry_after,
+                ..locked(refund, left)
+            }));
+        }
+        if let Some(left) = locked_for {
             // An uncharged demand still gets the retry time of its own cost.
             let is_denied = operation == Operation::Check && !self.decide(i, demand.ask).allowed;
             let ask = if is_denied || operation.is_unconditional() { demand.ask } else { TokenRequest::PEEK };

@@ -1,6 +1,6 @@
 //! A refusal under `block_for` locks its key out for that long, and no longer.
 
-use leasehold_limit::RetryAfter;
+use leasehold_limit::{Operation, RetryAfter};
 
 use super::*;
 
@@ -74,6 +74,20 @@ fn a_rollback_ends_only_a_lockout_that_its_tokens_caused() {
         bench.one(secs(2), refund_as(1, 1, returned, START.after(secs(charged_after))));
         assert_eq!(retry_after(&mut bench, 100, 1), (!is_ended).then_some(RetryAfter::In(secs(801))));
     }
+}
+
+#[test]
+fn a_refund_during_a_lockout_is_credited_but_shows_no_tokens() {
+    let refund = LimitSpec { limit: locking(10).limit.with_operation(Operation::Refund), ..locking(10) };
+    let mut bench = Bench::new([locking(10), refund]);
+    bench.shard = Shard::standalone(bench.bounds);
+    assert_eq!([2, 1].map(|cost| retry_after(&mut bench, 0, cost).is_some()), [false, true]);
+
+    let refunded = bench.acquire(secs(1), [under(1, take(1, 2))]).decisions[0];
+
+    assert_eq!((refunded.allowed, refunded.retry_after, refunded.remaining), (true, None, 0));
+    assert_eq!((refunded.reset_after, refunded.next_unit_after), (secs(9), secs(9)));
+    assert_eq!(retry_after(&mut bench, 10, 2), None);
 }
 
 #[test]
