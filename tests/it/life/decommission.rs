@@ -89,6 +89,43 @@ async fn a_decommissioned_node_moves_its_replicas_under_load_and_exits() {
     expect_success(&cluster.run_cli(0, &["members", "forget", &format!("n{fourth}")]));
 }
 
+/// Runs `command` for all `nodes` at the same time, and returns for how many it succeeded. The others must print `refusal`.
+fn run_at_once(cluster: &TestCluster, command: &str, nodes: &[usize], refusal: &str) -> usize {
+    let spawn = |node| Process::spawn(command, &mut cluster.operation(0, &[command, &format!("n{node}")]));
+    let mut succeeded = 0;
+    for mut process in nodes.iter().map(spawn).collect::<Vec<_>>() {
+        if process.wait(TIMEOUT).success() {
+            succeeded += 1;
+        } else {
+            assert!(process.printed().contains(refusal), "{}", process.printed());
+        }
+    }
+    succeeded
+}
+
+async fn count_in_state(cluster: &TestCluster, standing: &str) -> usize {
+    let members = cluster.status_from(0).await.expect("it answers").members;
+    members.iter().filter(|member| member.standing == standing).count()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn simultaneous_drains_leave_a_node_that_can_lead() {
+    let cluster = start_three_nodes().await;
+    let drained = run_at_once(&cluster, "drain", &[0, 1, 2], "can lead");
+    assert!(drained < 3);
+    assert_eq!(count_in_state(&cluster, "active").await, 3 - drained);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn simultaneous_decommissions_leave_enough_nodes_for_the_replicas() {
+    let mut cluster = start_three_nodes().await;
+    let fourth = cluster.add_node().await;
+    wait_for_placement(&cluster, 4, 3).await;
+    let removed = run_at_once(&cluster, "decommission", &[2, fourth], "there are 2 active nodes");
+    assert!(removed < 2);
+    assert_eq!(count_in_state(&cluster, "active").await, 4 - removed);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_forgotten_before_it_exits_does_not_rejoin() {
     let mut cluster = start_three_nodes().await;

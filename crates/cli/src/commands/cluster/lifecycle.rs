@@ -58,22 +58,20 @@ pub(crate) enum LevelCommand {
 /// Moves all leadership away from a node.
 pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Outcome, Failure> {
     let member = &args.member;
-    if !args.no_wait {
-        let cluster = fetch_cluster(&member.server)?;
-        check_successors(&cluster, &member.node)?;
-        warn_of_relays(&cluster, member);
-        let is_silent = |one: &pb::Member| !one.answers && one.standing() != pb::Standing::Dead;
-        if find_member(&cluster, &member.node).is_some_and(is_silent) {
-            output::note(format_args!(
-                "warning: {} does not answer; if it is stopped, its next start ends the drain",
-                visible(&member.node)
-            ));
-        }
-    }
-    set_node_state(member, pb::Standing::Draining)?;
     if args.no_wait {
+        set_node_state(member, pb::Standing::Draining)?;
         let what = "is draining: it may still lead shards; watch it with `leasehold members --watch`";
         return Ok(print_done(format, &member.node, what));
+    }
+    let cluster = fetch_cluster(&member.server)?;
+    set_checked_state(member, &cluster, pb::Standing::Draining, check_successors)?;
+    warn_of_relays(&cluster, member);
+    let is_silent = |one: &pb::Member| !one.answers && one.standing() != pb::Standing::Dead;
+    if find_member(&cluster, &member.node).is_some_and(is_silent) {
+        output::note(format_args!(
+            "warning: {} does not answer; if it is stopped, its next start ends the drain",
+            visible(&member.node)
+        ));
     }
     let remaining = |cluster: &pb::ClusterResponse, member: &pb::Member| match still_led(cluster, member) {
         0 => None,
@@ -85,6 +83,37 @@ pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Out
         &member.node,
         "is drained: not ready, leads nothing, until it is restarted or activated",
     ))
+}
+
+/// Sets a node's state if `check` passes both before and after, and otherwise restores it. Commands for several nodes can pass
+/// the first check at the same time, but the one that takes effect last sees the others in its second.
+fn set_checked_state(
+    target: &MemberArgs,
+    before: &pb::ClusterResponse,
+    standing: pb::Standing,
+    check: fn(&pb::ClusterResponse, &str) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    check(before, &target.node)?;
+    set_node_state(target, standing)?;
+    // The queried node may have left the cluster by now.
+    let Ok(after) = fetch_cluster(&target.server) else { return Ok(()) };
+    // Only the states count: a node that answers late once is no reason to undo anything.
+    let mut combined = before.clone();
+    for member in &mut combined.members {
+        let now = after.members.iter().find(|other| other.id == member.id);
+        member.standing = now.map_or(member.standing, |now| now.standing);
+    }
+    let standing_in = |cluster| find_member(cluster, &target.node).map(pb::Member::standing);
+    let (Err(failure), Some(former)) = (check(&combined, &target.node), standing_in(before)) else {
+        return Ok(());
+    };
+    if standing_in(&after) != Some(standing) {
+        return Ok(());
+    }
+    Err(failure.with_next_step(match set_node_state(target, former) {
+        Ok(()) => "another node's state changed at the same time, so this change was undone; retry one node at a time",
+        Err(_) => "this change could not be undone; use `leasehold members activate`",
+    }))
 }
 
 /// How many shards the member leads, or may lead again because no other node has taken over.
@@ -137,14 +166,12 @@ pub(in crate::commands) fn decommission(args: &DecommissionArgs, format: Format)
     let cluster = fetch_cluster(&member.server)?;
     // For a dead node, the server succeeds only if its removal was final.
     let is_gone = find_member(&cluster, &member.node).is_some_and(|one| still_held(&cluster, one).is_none());
-    if !is_gone {
-        check_capacity(&cluster, &member.node)?;
-        warn_of_relays(&cluster, member);
-    }
-    set_node_state(member, pb::Standing::Leaving)?;
     if is_gone {
+        set_node_state(member, pb::Standing::Leaving)?;
         return Ok(print_done(format, &member.node, "is gone already: stop it and remove its data"));
     }
+    set_checked_state(member, &cluster, pb::Standing::Leaving, check_capacity)?;
+    warn_of_relays(&cluster, member);
     if args.no_wait {
         let what =
             "is leaving: its replicas are moving to other nodes; watch it with `leasehold members --watch`";
