@@ -3,14 +3,15 @@
 //! Invariant: evaluation changes nothing, and storing its result needs no further decision. A counter that is fresh
 //! under its stored limit counts as absent, so the sweep's progress affects no answer.
 
+mod lockouts;
+
 use leasehold_limit::{Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use smallvec::SmallVec;
 
-use crate::carried::is_overcounted;
 use crate::intern::StoredLimit;
-use crate::lockout::{LockingRefusal, locked};
+use crate::lockout::LockingRefusal;
 use crate::replication::{is_pending, pending, units_that_must_fit};
 use crate::table::StateRef;
 use crate::{Acquired, Demand, LimitSpec, Refusal, Shard, Uncommitted};
@@ -352,66 +353,10 @@ impl<'a> Evaluator<'a> {
             return Ok(self.inspect(i, demand, spec));
         }
         let sees_lockouts = operation != Operation::Refund || self.shard.replication.has_feature_level_10();
-        let Some(block_for) = spec.limit.block_for().filter(|_| sees_lockouts) else {
-            return Ok(self.perform(i, demand, operation));
-        };
-        let locked_key = self.shard.locked_key(demand);
-        let locked_for = self.shard.locked_for(locked_key, block_for, self.at);
-        if operation == Operation::Refund {
-            // It succeeds, but its tokens cannot be used before a lockout ends.
-            let refund @ Decision { allowed, granted, retry_after, .. } = self.perform(i, demand, operation);
-            return Ok(locked_for.map_or(refund, |left| Decision {
-                allowed,
-                granted,
-                retry_after,
-                ..locked(refund, left)
-            }));
-        }
-        if let Some(left) = locked_for {
-            // An uncharged demand still gets the retry time of its own cost.
-            let is_denied = operation == Operation::Check && !self.decide(i, demand.ask).allowed;
-            let ask = if is_denied || operation.is_unconditional() { demand.ask } else { TokenRequest::PEEK };
-            return Ok(locked(self.perform(i, &Demand { ask, ..*demand }, operation), left));
-        }
-        let decision = self.perform(i, demand, operation);
-        // Callers that peek and report failures send no further report once a peek refuses.
-        let is_last_report = operation == Operation::Report
-            && decision.remaining == 0
-            && self.shard.replication.has_feature_level_10();
-        // A refusal from the last moment of a lockout must not start the next. Nor must one whose tokens have returned.
-        let is_outdated = matches!(operation, Operation::Refuse(wait) if wait < block_for)
-            && self.decide(i, TokenRequest::PEEK).allowed;
-        if demand.ask.is_peek()
-            || is_outdated
-            || !(is_last_report || matches!(decision.retry_after, Some(RetryAfter::In(_))))
-            || is_overcounted(&self.spec(self.touched[i].limit_ref).limit, self.touched[i].carried, self.at)
-        {
-            return Ok(decision);
-        }
-        let needed =
-            if matches!(operation, Operation::Overdraw | Operation::Report) { 1 } else { demand.ask.min };
-        let shortfall = needed.saturating_sub(decision.remaining).max(1).saturating_add(self.debt(i, demand));
-        // Leases from before the rule had `block_for` may come back unused.
-        if self.shard.replication.has_feature_level_10()
-            && shortfall <= self.shard.ledger.outstanding(demand.key, self.at).units()
-        {
-            return Ok(decision);
-        }
-        self.lockouts.push(LockingRefusal { counter: demand.key, locked_key, limit_index, shortfall });
-        // A refusal that a takeover's charge may have caused is excused: it starts no lockout.
-        Ok(if decision.allowed || self.shard.is_refusal_excused(locked_key, spec, self.at) {
-            decision
-        } else {
-            locked(decision, block_for)
+        Ok(match spec.limit.block_for().filter(|_| sees_lockouts) {
+            Some(block_for) => self.perform_with_lockout(i, demand, limit_index, block_for),
+            None => self.perform(i, demand, operation),
         })
-    }
-
-    /// The usage beyond the limit.
-    fn debt(&mut self, i: usize, demand: &Demand) -> u64 {
-        let limit = &self.spec(self.touched[i].limit_ref).limit;
-        let (at, out) = (self.at, self.shard.ledger.outstanding(demand.key, self.at));
-        let usage = limit.perform(Operation::Inspect, self.owned_state(i), at, TokenRequest::PEEK, out);
-        limit.held(usage.remaining).saturating_sub(limit.cap())
     }
 
     /// A usage query only reads. It reports the rest of a lockout as `next_unit_after`, and as `granted` the usage that
