@@ -12,6 +12,7 @@ use crate::intern::StoredLimit;
 use crate::lockout::lockable_keys;
 use crate::replication::is_pending;
 use crate::replies::{CachedReply, cache_slots};
+use crate::request_ids::without_tokens;
 use crate::table::StateRef;
 use crate::{
     Acquire, Acquired, Command, LimitSpec, Refund, RefundItem, Refusal, Reply, Reset, Shard, Uncommitted,
@@ -39,6 +40,8 @@ pub(crate) struct EvaluatedAcquire {
     cache_under: Option<(RequestId, u64, TenantId)>,
     /// Whether it settles or renews a reservation, which the evaluation only looks up.
     has_holds: bool,
+    /// What is applied in place of a [void refund](Shard::is_void_refund).
+    voided: Option<Acquire>,
 }
 
 impl Shard {
@@ -68,13 +71,12 @@ impl Shard {
             return refused(Refusal::Malformed);
         }
         let fingerprint = acquire.id.map_or(0, |_| fingerprint_acquire(limits, acquire));
-        // A retry gets its first reply, from this region or another. The refund of a refused check is void.
+        // A retry gets its first reply, from this region or another.
         if let Some(id) = acquire.id
             && let Some(mut reply) = self
                 .replies
                 .cached_reply(id, fingerprint, at, self.bounds.retry_window)
                 .or_else(|| self.peer_reply(limits, acquire, fingerprint, at))
-                .or_else(|| self.refund_of_refused_check(limits, acquire, at, uncommitted))
         {
             self.mark_closed_holds(limits, acquire, &mut reply, at);
             return Err(reply);
@@ -95,8 +97,14 @@ impl Shard {
                 cache_under = Some((id, fingerprint, spec.tenant));
             }
         }
-        match self.evaluate(limits, &acquire.demands, at, uncommitted) {
-            Ok(evaluation) => {
+        let voided = self.is_void_refund(limits, acquire, at).then(|| without_tokens(acquire));
+        match self.evaluate(limits, &voided.as_ref().unwrap_or(acquire).demands, at, uncommitted) {
+            Ok(mut evaluation) => {
+                if voided.is_some() {
+                    for (decision, demand) in evaluation.acquired.decisions.iter_mut().zip(&acquire.demands) {
+                        decision.granted = demand.ask.max;
+                    }
+                }
                 let has_effect = evaluation.acquired.admitted || !evaluation.touched.is_empty();
                 let cache_under = cache_under.filter(|&(_, _, tenant)| {
                     has_effect
@@ -106,7 +114,7 @@ impl Shard {
                 });
                 let has_holds =
                     acquire.demands.iter().any(|demand| demand.operation(limits).hold().is_some());
-                Ok(EvaluatedAcquire { evaluation, cache_under, has_holds })
+                Ok(EvaluatedAcquire { evaluation, cache_under, has_holds, voided })
             }
             Err(refusal) => refused(refusal),
         }
@@ -129,6 +137,7 @@ impl Shard {
             Ok(evaluated) => evaluated,
             Err(reply) => return reply,
         };
+        let acquire = evaluated.voided.as_ref().unwrap_or(acquire);
         // The changes to export must be worked out before the counters are overwritten.
         let effects = self.effects(limits, acquire, &evaluated.evaluation);
         let Evaluation { acquired, touched, lockouts } = evaluated.evaluation;

@@ -6,7 +6,7 @@ use leasehold_limit::{Operation, TokenRequest};
 use leasehold_model::{RequestId, Stamp};
 
 use crate::replication::peer_reply_id;
-use crate::{Acquire, Acquired, Demand, LimitSpec, Reply, Shard, Uncommitted};
+use crate::{Acquire, Acquired, Demand, LimitSpec, Reply, Shard};
 
 /// Derives the id of a report from its caller's.
 pub const REPORT_SALT: u128 = u128::from_be_bytes(*b"leasehold-report");
@@ -26,6 +26,12 @@ pub(crate) fn refund_ids(id: RequestId) -> [RequestId; 2] {
     [REFUND_SALT, REFUND_SALT ^ ROUTED_REFUND_SALT].map(|salt| RequestId { session: id.session ^ salt, ..id })
 }
 
+/// The same request for no tokens.
+pub(crate) fn without_tokens(acquire: &Acquire) -> Acquire {
+    let demands = acquire.demands.iter().map(|&demand| Demand { ask: TokenRequest::PEEK, ..demand });
+    Acquire { demands: demands.collect(), ..*acquire }
+}
+
 impl Shard {
     pub(crate) fn is_refused_and_unreported(&self, check: RequestId, at: Stamp) -> bool {
         let cached = |id: RequestId| {
@@ -40,24 +46,12 @@ impl Shard {
             && cached(RequestId { session: check.session ^ REPORT_SALT, ..check }).is_none()
     }
 
-    /// The reply to a refund that credits nothing, because the check under its id was refused and no usage was reported.
-    pub(crate) fn refund_of_refused_check(
-        &self,
-        limits: &[LimitSpec],
-        acquire: &Acquire,
-        at: Stamp,
-        uncommitted: Option<&Uncommitted>,
-    ) -> Option<Reply> {
-        let is_refund = acquire.demands.first()?.operation(limits) == Operation::Refund;
-        let id = acquire.id.filter(|_| is_refund && self.replication.has_feature_level_10())?;
-        refund_ids(id).into_iter().find(|&check| self.is_refused_and_unreported(check, at))?;
-        let peeks: Vec<_> =
-            acquire.demands.iter().map(|&demand| Demand { ask: TokenRequest::PEEK, ..demand }).collect();
-        let mut acquired = self.evaluate(limits, &peeks, at, uncommitted).ok()?.acquired;
-        for (decision, demand) in acquired.decisions.iter_mut().zip(&acquire.demands) {
-            decision.granted = demand.ask.max;
-        }
-        Some(Reply::Acquired(acquired))
+    /// Whether it is a refund that credits nothing, because the check under its id was refused and no usage was reported.
+    pub(crate) fn is_void_refund(&self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> bool {
+        let is_refund =
+            acquire.demands.first().is_some_and(|first| first.operation(limits) == Operation::Refund);
+        let id = acquire.id.filter(|_| is_refund && self.replication.has_feature_level_10());
+        id.into_iter().flat_map(refund_ids).any(|check| self.is_refused_and_unreported(check, at))
     }
 
     /// Marks as not allowed the holds of a cached reply that have been settled or have expired since. Repeating the reply would
