@@ -1,7 +1,13 @@
-//! Refunds that overtake their charge on its way to another region or its owner.
+//! Refunds that overtake their charge on its way to another region or its owner, or whose check was refused.
 
-use leasehold_decide::Usage;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
+use futures_util::future::{join, join_all};
+use leasehold_decide::{CheckError, Hits, Usage};
+
+use crate::quotas::everywhere;
+use crate::ratelimit::file;
 use crate::world::{Call, World, pause, rules};
 use crate::{ALGORITHMS, expect, simulate, sweep};
 
@@ -53,6 +59,53 @@ fn a_refund_does_not_overtake_its_report_in_an_outage() {
     });
 }
 
+/// Delays the owners for `ms`, in one of four ways.
+async fn delay_owners(world: &World, way: u64, ms: u64) {
+    let cluster = &world.cluster;
+    match way {
+        0 => world.listeners.iter().for_each(|listener| listener.set_frozen(true)),
+        1 => cluster.cut.lock().extend([(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)]),
+        2 => cluster.commit_ms.store(ms, Relaxed),
+        _ => return cluster.hand_over(Duration::from_millis(ms)).await,
+    }
+    pause(ms).await;
+    world.listeners.iter().for_each(|listener| listener.set_frozen(false));
+    cluster.cut.lock().clear();
+    cluster.commit_ms.store(1, Relaxed);
+}
+
+#[test]
+fn a_refund_does_not_overtake_a_check_that_has_failed_open() {
+    sweep(200, async |mut rng| {
+        let quota = "limit: 9/day, algorithm: fixed_window";
+        let text = match rng.index(4) {
+            0 => file(9, "day"),
+            count => rules(&[quota; 3][..count]),
+        };
+        let world = World::with_all_addresses(rng.below(u64::MAX), &text);
+        let (process, way, ms) = (rng.index(6), rng.below(4), rng.pick(&[25, 40, 90]));
+        pause(500).await;
+        if rng.one_in(2) {
+            // A sidecar opens its direct streams.
+            let others: Vec<_> = (0..200).map(|user| Call::check(&user.to_string(), 1)).collect();
+            join_all(others.iter().map(|call| world.send(process, call))).await;
+            pause(500).await;
+        }
+        let calls = async {
+            pause(3).await;
+            assert!(world.send(process, &Call::check("a", 4).hurried()).await.is_allowed());
+            pause(rng.below(2) * rng.below(ms)).await;
+            world.send(process, &Call { hits: &[Hits::Negative], ..Call::check("a", 3).hurried() }).await;
+        };
+
+        join(delay_owners(&world, way, ms), calls).await;
+
+        pause(2_000).await;
+        let usage = Call::check("a", 0).used(&world.processes[0]).await;
+        expect(usage.iter().all(|&(used, ..)| used == 1), (usage, process, way, ms, text))
+    });
+}
+
 #[test]
 fn a_refund_of_one_rule_goes_to_the_region_that_refused_its_check() {
     let others = ["limit: 1000/day, lease: never, shard_with: r0", "concurrency: 5, on_unavailable: deny"];
@@ -68,6 +121,32 @@ fn a_refund_of_one_rule_goes_to_the_region_that_refused_its_check() {
 
             assert!(!world.send(process, &Call::check("a", 20)).await.is_allowed(), "{other} at {process}");
             assert_eq!(world.remaining("a").await, [10], "{other} at {process}");
+        });
+    }
+}
+
+#[test]
+fn the_refund_of_a_refused_check_is_remembered_under_its_id() {
+    for before_refund_ms in [1_000, 50_000] {
+        everywhere(&["limit: 100/year", "limit: 200/year"], async |world| {
+            let refused = Call { id: Some(1), ..Call::check("a", 20) };
+            let refund = |rule| Call { usage: Some((Usage::Refund, Some(rule))), ..refused.clone() };
+            for (call, is_allowed, pause_ms) in [
+                (Call::check("a", 90), Ok(true), 1_000),
+                (refused.clone(), Ok(false), before_refund_ms),
+                (refund("r0"), Ok(true), 20_000),
+                // After the longer pause, the check's reply has expired.
+                (refund("r0"), Ok(true), 1_000),
+                (refund("r1"), Err(CheckError::RequestIdReused), 1_000),
+            ] {
+                for answer in [call.send(&world.oracle).await, call.send(&world.processes[0]).await] {
+                    assert_eq!(answer.map(|answer| answer.is_allowed()), is_allowed, "{call:?}");
+                }
+                pause(pause_ms).await;
+                for usage in [refused.used(&world.oracle).await, refused.used(&world.processes[1]).await] {
+                    assert_eq!([usage[0].0, usage[1].0], [90; 2], "{call:?}");
+                }
+            }
         });
     }
 }

@@ -10,6 +10,7 @@ mod connection;
 mod direct;
 mod executor;
 mod failover;
+mod late_checks;
 #[doc(hidden)]
 pub mod network;
 mod pack;

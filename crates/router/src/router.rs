@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::calls::{Calls, Finished, Kind};
 use crate::permits::Permits;
-use crate::spread::{ArrivalOrder, Bursts, OpenReports, RecentRefusals, RecentReports};
+use crate::spread::{ArrivalOrder, Bursts, OpenCharges, RecentRefusals, RecentReports};
 use crate::{Group, Host, Message, MessageId, Meters, Request, RequestError, Response, Time};
 
 /// Routes commands to the leaders of their groups. Clones share one router.
@@ -41,7 +41,7 @@ pub(crate) struct Shared<H> {
     /// For usage reports to outlive their deadline.
     pub(crate) report_permits: Permits,
     pub(crate) recent_reports: Mutex<RecentReports>,
-    pub(crate) open_reports: Mutex<OpenReports>,
+    pub(crate) open_charges: OpenCharges,
     pub(crate) transfer_permits: Permits,
 }
 
@@ -84,7 +84,7 @@ impl<H: Host> Router<H> {
             grace_permits: Permits::default(),
             bursts: Bursts::default(),
             recent_reports: Mutex::default(),
-            open_reports: Mutex::default(),
+            open_charges: OpenCharges::default(),
             report_permits: Permits::default(),
             transfer_permits: Permits::default(),
         }))

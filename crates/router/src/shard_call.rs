@@ -11,7 +11,7 @@ use futures_util::TryFutureExt as _;
 use leasehold_control::FeatureLevels;
 use leasehold_lease::FallbackSlotRequest;
 use leasehold_model::ShardId;
-use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply};
+use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Refusal, Reply};
 
 use crate::calls::Kind;
 use crate::preview::{Query, fingerprint};
@@ -59,6 +59,18 @@ impl<H: Host> ShardCall<H> {
         &self.batch
     }
 
+    pub(crate) const fn router(&self) -> &Router<H> {
+        &self.router
+    }
+
+    /// Its acquires, each with the limits that it refers to.
+    pub(crate) fn acquires(&self) -> impl Iterator<Item = (&[LimitSpec], &Acquire)> {
+        self.batch.commands.iter().filter_map(|command| match command {
+            Command::Acquire(acquire) => Some((&self.batch.limits[..], acquire)),
+            Command::Lease(_) | Command::Refund(_) | Command::Reset(_) => None,
+        })
+    }
+
     /// The same call, to be repeated only to find out what it charged.
     pub(crate) fn into_resolving(self) -> Self {
         Self { is_resolving: true, ..self }
@@ -66,11 +78,7 @@ impl<H: Host> ShardCall<H> {
 
     /// Whether sending it again tells what an earlier attempt charged.
     pub(crate) fn is_idempotent(&self) -> bool {
-        !self
-            .batch
-            .commands
-            .iter()
-            .any(|command| matches!(command, Command::Acquire(Acquire { id: None, .. })))
+        self.acquires().all(|(_, acquire)| acquire.id.is_some())
     }
 
     /// Sends the batch until a leader answers. Returns one reply per command. A wait for a recall ends in time for `answer_by`.

@@ -7,6 +7,7 @@
 mod acquire;
 mod arrival_order;
 mod bursts;
+mod open_charges;
 mod preview;
 mod refusers;
 mod reports;
@@ -31,8 +32,9 @@ use crate::{Count, Host, RequestError, Router, Time, late};
 use acquire::MultiShardAcquire;
 pub(crate) use arrival_order::ArrivalOrder;
 pub(crate) use bursts::Bursts;
+pub(crate) use open_charges::OpenCharges;
 pub(crate) use refusers::RecentRefusals;
-pub(crate) use reports::{OpenReports, RecentReports};
+pub(crate) use reports::RecentReports;
 use reports::{REPORT_MAX, is_report};
 use split::{only_shard, positions_by_shard};
 
@@ -135,7 +137,12 @@ impl<H: Host> Router<H> {
         deadline: Time,
     ) -> Result<Vec<Reply>, RequestError> {
         let (host, call_ends) = (self.host(), late::grace_end(&call.batch().limits, deadline));
-        let work = || async move { (call.replies(deadline, call_ends).await, call) };
+        let work = || async move {
+            let open = call.router().0.open_charges.open(call.acquires(), deadline);
+            let replies = call.replies(deadline, call_ends).await;
+            drop(open);
+            (replies, call)
+        };
         let (replies, call) =
             timeout_at(host, deadline, Uncancellable::new(host, work)).await.ok_or(RequestError::Deadline)?;
         // Any later, a sidecar could time out and fail open.

@@ -96,6 +96,17 @@ impl Operation {
             .map(|(demand, _)| demand.key)
     }
 
+    /// The counters that it checks under rules that fail open.
+    pub(super) fn keys_charged_if_late(&self) -> impl Iterator<Item = Key> {
+        self.acquire_demands()
+            .filter(|(demand, LimitSpec { limit, .. })| {
+                limit.when_late() == WhenLate::Charge
+                    && !limit.operation().is_report_or_refund()
+                    && !demand.ask.is_peek()
+            })
+            .map(|(demand, _)| demand.key)
+    }
+
     /// Whether `decisions` leave one of its reports or refunds undecided, which a node then keeps retrying.
     pub(super) fn has_unconfirmed_usage(&self, decisions: &[Decision]) -> bool {
         self.acquire_demands().enumerate().any(|(index, (_, spec))| {

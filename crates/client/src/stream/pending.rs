@@ -16,6 +16,7 @@ use leasehold_wire::lease::{Answer, BATCH_REQUESTS_MAX, Outcome, RequestBatch, U
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::late_checks::{LateChecks, is_followed_up};
 use super::pack::{Operation, Packer};
 use super::queues::{Abandoned, Queues, StreamChoice};
 use super::reachability::Reachability;
@@ -59,6 +60,7 @@ pub(super) struct PendingRequests {
     leases: BTreeMap<RequestId, u64>,
     /// Tags of paused refunds whose callers still wait.
     awaited_refunds: BTreeSet<u64>,
+    late_checks: LateChecks,
     pub(super) queues: Queues,
     /// Per session, the [`Settled`] watermark that has yet to be sent.
     unsent_watermarks: BTreeMap<u128, u64>,
@@ -95,7 +97,7 @@ impl OpenRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     First,
-    /// A node has not confirmed it, or the report that it refunds. It is in no queue until it is due.
+    /// A node has not confirmed it, or the charge that it refunds. It is in no queue until it is due.
     Paused,
     Repeated,
     /// It is in no queue, and only keeps its id from being acknowledged.
@@ -150,6 +152,7 @@ impl PendingRequests {
             timer: None,
             leases: BTreeMap::new(),
             awaited_refunds: BTreeSet::new(),
+            late_checks: LateChecks::default(),
             queues: Queues::default(),
             unsent_watermarks: BTreeMap::new(),
             reachability: Reachability::default(),
@@ -195,7 +198,7 @@ impl PendingRequests {
             stage,
             generated,
         });
-        if self.follows_kept_report(tag, &open) && self.may_keep(&open) {
+        if self.follows_late_charge(tag, &open, now) && self.may_keep(&open) {
             self.pause(tag, open, now);
             return Ok(());
         }
@@ -336,7 +339,14 @@ impl PendingRequests {
         let sent = queue.in_flight.remove(&answer.tag)?;
         queue.silent_since = (!queue.in_flight.is_empty()).then_some(now);
         queue.overdue_since = None;
-        let (mut open, mut outcome) = (self.close(answer.tag)?, answer.outcome);
+        let open = self.close(answer.tag);
+        if let Some(open) = open.as_ref().filter(|_| is_followed_up(&answer.outcome)) {
+            self.late_checks.record(answer.tag, &open.operation, now);
+        }
+        if self.late_checks.answered(&answer, now) {
+            self.wake_awaited_refunds(now);
+        }
+        let (mut open, mut outcome) = (open?, answer.outcome);
         let is_unanswered = matches!(outcome, Outcome::Unanswered(_));
         let is_kept = is_unanswered && self.may_keep(&open);
         let node_may_retry = if let Outcome::Acquired(acquired) = &outcome {
@@ -379,6 +389,9 @@ impl PendingRequests {
             if self.open.count() == 0 {
                 // A stream that is closing waits for that.
                 self.queues.primary.wake.notify_one();
+            }
+            if open.responder.is_some() {
+                self.late_checks.record(tag, &open.operation, now);
             }
             if open.stage == Stage::Paused {
                 if open.deadline <= now {
@@ -462,14 +475,16 @@ impl PendingRequests {
             && self.open.count() < KEPT_CHECKS_MAX
     }
 
-    /// Whether it refunds a counter with an earlier report that is still unconfirmed. Sent now, it could find nothing to credit.
-    fn follows_kept_report(&self, tag: u64, open: &OpenRequest) -> bool {
+    /// Whether it refunds a counter with an earlier report or late check that is still unconfirmed. Sent now, it could find
+    /// nothing to credit.
+    fn follows_late_charge(&self, tag: u64, open: &OpenRequest, now: Instant) -> bool {
         open.operation.keys_under(leasehold_limit::Operation::Refund).any(|refunded| {
             let kept = self.open.before(tag).filter(|one| {
                 one.stage == Stage::Paused || (one.responder.is_none() && one.stage != Stage::Confirmed)
             });
             kept.flat_map(|one| one.operation.keys_under(leasehold_limit::Operation::Report))
                 .any(|key| key == refunded)
+                || self.late_checks.has_earlier(tag, refunded, now)
         })
     }
 
@@ -483,10 +498,10 @@ impl PendingRequests {
         self.open.insert(tag, due, open);
     }
 
-    /// Queues a paused request, unless it has time to wait for an earlier report.
+    /// Queues a paused request, unless it has time to wait for an earlier charge.
     fn resume(&mut self, tag: u64, mut open: Box<OpenRequest>, now: Instant) {
         let has_time = open.responder.is_some() || now + REPORT_PAUSE < open.deadline;
-        if has_time && self.follows_kept_report(tag, &open) {
+        if has_time && self.follows_late_charge(tag, &open, now) {
             return self.pause(tag, open, now);
         }
         self.queues.primary.unsent.insert(tag);
@@ -495,7 +510,7 @@ impl PendingRequests {
         self.open.insert(tag, open.deadline, open);
     }
 
-    /// Makes them due, because a kept report has ended.
+    /// Makes them due, because a kept report or a late check has ended.
     fn wake_awaited_refunds(&mut self, now: Instant) {
         for tag in std::mem::take(&mut self.awaited_refunds) {
             let open = self.open.remove(tag).expect("an indexed request is open");

@@ -26,6 +26,7 @@ use leasehold_model::future::box_in_place;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Refusal, Reply};
 
+use super::open_charges::ChargesGuard;
 use super::request_id::{IdChosenBy, REUSED};
 use super::rollback::{Denial, ROLLBACK_TIMEOUT, resolve_deadline};
 use super::running::{RunningCheck, has_report};
@@ -112,8 +113,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         {
             self.all_at_once().await
         } else {
-            let has_report = self.parts.iter().any(|part| has_report(&part.limits, &part.acquire));
-            let _open = has_report.then(|| self.router.open_reports(&self.parts));
+            let _open = self.open_charges(&self.parts);
             let bursts = self.join_bursts();
             if let Some(bursts) = &bursts
                 && let Some(first) = self.first_with_burst(bursts)
@@ -162,6 +162,11 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             Ok(Reply::Acquired(acquired)) => Some(acquired),
             Ok(_) | Err(_) => None,
         }
+    }
+
+    fn open_charges(&self, parts: &[Part]) -> ChargesGuard<'a> {
+        let acquires = parts.iter().map(|part| (&part.limits[..], &part.acquire));
+        self.router.0.open_charges.open(acquires, self.check.map_or(self.deadline, |check| check.halfway))
     }
 
     fn has_short_timeout(&self) -> bool {
@@ -230,8 +235,8 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         let calls: Vec<_> =
             self.parts.iter().map(|part| self.part_call(part, Operation::Bind, false)).collect();
         let replies = self.parts.iter().zip(&calls).map(|(part, call)| async move {
-            let open = self.router.open_reports(slice::from_ref(part));
-            self.router.await_earlier_reports(part, &open, self.deadline).await;
+            let open = self.open_charges(slice::from_ref(part));
+            open.await_earlier(part, self.router.host(), self.deadline).await;
             self.reply(part, call).await
         });
         let mut outcomes = Vec::with_capacity(calls.len());
