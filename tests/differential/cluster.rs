@@ -164,6 +164,14 @@ impl Cluster {
         *led = Led { shard, leader, term: led.term + 1, serves_from: Instant::now() + ELECTION };
     }
 
+    /// Stops a shard's leader for a while. It loses nothing.
+    pub(crate) async fn stall(&self, shard: ShardId, pause: Duration) {
+        let (led, wake) = &self.groups[shard.0 as usize];
+        led.lock().serves_from = Instant::now() + pause;
+        sleep(pause).await;
+        wake.notify_one();
+    }
+
     /// Replaces every leader in a planned way. Its node holds requests during the `pause`.
     pub(crate) async fn hand_over(self: &Arc<Self>, pause: Duration) {
         let close = |shard: u32| {

@@ -1,8 +1,12 @@
 //! Calls under one request id count once, even if they overlap or reach regions that have not heard of each other's.
 
-use futures_util::future::join_all;
-use leasehold_decide::{Decider as _, Settlement, Usage};
+use std::time::Duration;
 
+use futures_util::future::{join, join_all};
+use leasehold_decide::{Decider as _, Settlement, Usage};
+use leasehold_model::ShardId;
+
+use crate::cluster::SHARDS;
 use crate::spaced::describe;
 use crate::world::{Call, World, pause, rules};
 use crate::{ALGORITHMS, Rng, expect, sweep};
@@ -85,6 +89,62 @@ fn a_reservation_that_several_regions_made_is_settled_once() {
 
         let usage = final_usage(&world).await;
         expect(usage == [200 + cost], (limits, is_cut, cost, work_ms, &tries, settled, usage))
+    });
+}
+
+#[test]
+fn a_settlement_that_is_repeated_after_a_duplicate_reservation_has_arrived_changes_nothing() {
+    sweep(120, async |mut rng| {
+        let (world, limits) = partly_used(&mut rng, &["allow"]).await;
+        let (places, cost) = ([0; 3].map(|_| rng.index(6)), rng.pick(&[0, 30, 150]));
+        let (call, gap_ms) = (with_id(100), rng.below(4) * rng.below(60));
+        let reserved = join_all(places[..2].iter().map(|&place| call.reserve(&world.processes[place]))).await;
+        let mut settled = Vec::new();
+
+        for (place, nth) in [(places[0], 0), (places[2], rng.index(2))] {
+            let id = reserved[nth].as_ref().expect("an answer").reservation.as_ref().expect("admitted");
+            settled.push(world.processes[place].settle(id, Settlement::new(Some(cost), &[]), None).await);
+            pause(gap_ms).await;
+        }
+
+        let usage = final_usage(&world).await;
+        expect(usage == [200 + cost], (limits, cost, gap_ms, places, settled, usage))
+    });
+}
+
+#[test]
+fn a_check_that_one_region_refused_and_another_decided_anew_is_answered_and_charged_as_a_whole() {
+    sweep(60, async |mut rng| {
+        let mut limits = vec!["limit: 1000/day"; 2 + rng.index(2)];
+        let small = rng.index(limits.len());
+        limits[small] = rng.pick(&["limit: 100/day", "limit: 100/hour, algorithm: fixed_window"]);
+        let world = World::new(3, rng.below(u64::MAX), &rules(&limits));
+        let first = rng.index(3);
+        pause(2_000).await;
+        assert!(world.send(first, &Call::check("a", 100)).await.is_allowed());
+        assert!(!world.send(first, &with_id(10)).await.is_allowed());
+        // The other regions hear from some of its shards later than from others.
+        let shards = (0..SHARDS).map(ShardId).filter(|&shard| world.cluster.node_of(shard) == first);
+        let stalls = join_all(
+            shards.map(|shard| world.cluster.stall(shard, Duration::from_millis(600 * rng.below(2)))),
+        );
+        let retries = async {
+            let mut answers = Vec::new();
+            pause(rng.pick(&[0, 300])).await;
+            for step in [1 + rng.index(2), 0, 1, 2] {
+                let answer = with_id(10).send(&world.processes[3 + (first + step) % 3]).await;
+                answers.push(answer.map(|answer| (answer.is_allowed(), answer.degraded)));
+                pause(2_000).await;
+            }
+            answers
+        };
+
+        let (_, answers) = join(stalls, retries).await;
+
+        let expected = if answers.contains(&Ok((true, false))) { 110 } else { 100 };
+        let usage = final_usage(&world).await;
+        let is_decided = answers.iter().all(|answer| matches!(answer, Ok((_, false))));
+        expect(is_decided && usage == [expected], (limits, first, answers, usage))
     });
 }
 

@@ -143,6 +143,17 @@ impl Acquire {
         self.demands.push(Demand { key, limit, ask: TokenRequest::exactly(1), shadow: false });
     }
 
+    /// Has a [part](Self::is_part) decided here, even if another region has answered that a different shard refused its request.
+    /// The mark is the `shadow` flag of its digest.
+    pub fn mark_decided_anew(&mut self, limits: &[LimitSpec]) {
+        let is_part = self.is_part(limits);
+        self.demands.last_mut().into_iter().for_each(|digest| digest.shadow |= is_part);
+    }
+
+    pub(crate) fn is_decided_anew(&self, limits: &[LimitSpec]) -> bool {
+        self.is_part(limits) && self.demands.last().is_some_and(|digest| digest.shadow)
+    }
+
     /// Whether it has only some counters of a request, followed by its digest under [`Operation::Bind`].
     #[must_use]
     pub fn is_part(&self, limits: &[LimitSpec]) -> bool {

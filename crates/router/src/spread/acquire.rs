@@ -56,6 +56,8 @@ pub(super) struct MultiShardAcquire<'a, H> {
     remaining: Remaining,
     /// Counts a round's parts before any of them is sent.
     parts_sent: AtomicUsize,
+    /// Whether its parts are sent a second time, because their cached replies contradict each other.
+    is_decided_anew: bool,
     /// The caller's.
     deadline: Time,
     check: Option<&'a RunningCheck>,
@@ -95,6 +97,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             goes_alone: None,
             remaining: Remaining::new(),
             parts_sent: AtomicUsize::new(0),
+            is_decided_anew: false,
             deadline,
             check,
         }
@@ -253,7 +256,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     async fn in_rounds(&mut self) -> Result<Reply, RequestError> {
         let now = self.router.host().now();
         let mut passed = Vec::<Acquired>::with_capacity(self.parts.len());
-        while passed.len() < self.parts.len() {
+        while passed.len() < self.parts.len() || self.starts_anew(&mut passed) {
             let first = passed.len();
             let replies = self.next_round(first, now).await;
             let (mut denied, mut failures) = (None, Vec::new());
@@ -332,6 +335,18 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         }
         let outcomes: Vec<Outcome> = passed.into_iter().map(Outcome::Decided).collect();
         Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
+    }
+
+    /// Starts over, once, if a part remembers a denial that no part has. Another region may have refused the request, and this
+    /// one has heard that from some of its shards only.
+    fn starts_anew(&mut self, passed: &mut Vec<Acquired>) -> bool {
+        if self.is_decided_anew || passed.iter().all(|acquired| acquired.admitted) {
+            return false;
+        }
+        self.is_decided_anew = true;
+        self.check.inspect(|check| check.forget_replies());
+        passed.clear();
+        true
     }
 
     /// Sends parts that have not had their turn in the background, once the caller has its answer.
@@ -438,6 +453,9 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         let digest = self.digest.filter(|_| acquire.id.is_some());
         if digest.is_some() || marker == Operation::BindRefused {
             acquire.append_digest(&mut limits, marker, digest.unwrap_or_default());
+        }
+        if self.is_decided_anew {
+            acquire.mark_decided_anew(&limits);
         }
         let settled = self.batch.settled.clone();
         self.router.shard_call(part.shard, Batch { settled, ..Batch::of(limits, Command::Acquire(acquire)) })

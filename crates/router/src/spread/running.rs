@@ -57,6 +57,10 @@ impl RunningCheck {
         self.replies.lock().insert(part.id(), Some(acquired.clone()));
     }
 
+    pub(super) fn forget_replies(&self) {
+        self.replies.lock().values_mut().for_each(|reply| *reply = None);
+    }
+
     pub(super) fn denial_of(&self, part: &Part) -> Option<Acquired> {
         self.replies.lock().get(&part.id())?.clone().filter(is_denial)
     }

@@ -14,7 +14,7 @@ use super::export::may_retry_in_other_region;
 use super::{Replication, hold_key};
 use crate::command::ONLY_COPIES_OF_ONE_REGION;
 use crate::request_ids::refund_ids;
-use crate::{Acquire, CachedReply, LimitSpec, Refund, RefundItem, Reply, Shard};
+use crate::{Acquire, Acquired, CachedReply, LimitSpec, Refund, RefundItem, Reply, Shard};
 
 impl Shard {
     /// Undoes a request that a peer has applied too, before either knew of the other. The higher index undoes what both did.
@@ -30,7 +30,8 @@ impl Shard {
             return;
         };
         let (Reply::Acquired(own), Reply::Acquired(other)) = (&own.reply, &theirs.reply) else { return };
-        let (charged_at, has_same_verdict) = (own.at, own.admitted == other.admitted);
+        let (charged_at, peer_charged_at, has_same_verdict) =
+            (own.at, other.at, own.admitted == other.admitted);
         let own_refunds = effects
             .iter()
             .any(Effect::is_refund)
@@ -38,6 +39,15 @@ impl Shard {
             .flatten();
         self.undo_waiting_refunds(from, (theirs, effects), own_refunds.as_deref(), charged_at, at);
         if from > self.replication.own_region() {
+            // Until the peer's rollback arrives, its hold would let the reservation be settled a second time.
+            for Effect { key, spec, units, .. } in effects.iter().filter(|_| has_same_verdict) {
+                if spec.limit.operation() == Operation::Hold
+                    && *units > 0
+                    && self.mark_undone(peer_hold_id(*key, peer_charged_at), theirs.tenant, at)
+                {
+                    self.credit(*key, spec, *units, at);
+                }
+            }
             return;
         }
         // A rollback leaves the unconditional effects, so each kind can have its twin in another region.
@@ -64,6 +74,11 @@ impl Shard {
                 }
             }
         }
+    }
+
+    /// Whether a peer's charge was a duplicate hold, which this region has removed ahead of its rollback.
+    pub(super) fn is_removed_hold(&self, key: Key, charged_at: Stamp) -> bool {
+        self.cached_reply(undone_marker_id(peer_hold_id(key, charged_at))).is_some()
     }
 
     /// Rolls back this region's charge for a call that a peer has charged too.
@@ -213,6 +228,15 @@ impl Shard {
         is_new
     }
 
+    /// Keeps a peer's reply for retries. One that decides its request stays, because this region may have acted on it.
+    pub(super) fn remember_peer_reply(&mut self, theirs: &CachedReply, at: Stamp) {
+        let id = peer_reply_id(theirs.id);
+        let known = self.replies.cached_reply(id, theirs.fingerprint, at, self.bounds.retry_window);
+        if !matches!(known, Some(Reply::Acquired(known)) if !was_refused_by_other_shard(&known)) {
+            self.replies.remember(CachedReply { id, at, ..theirs.clone() });
+        }
+    }
+
     /// The reply that a peer gave to this acquire.
     pub(crate) fn peer_reply(
         &self,
@@ -228,7 +252,13 @@ impl Shard {
         let last = acquire.demands.last()?;
         let may_differ = matches!(last.operation(limits), Operation::Bind | Operation::BindRefused)
             && last.key.high & ONLY_COPIES_OF_ONE_REGION == 0;
-        (!may_differ || matches!(reply, Reply::Acquired(_))).then_some(reply)
+        let applies = match &reply {
+            Reply::Acquired(theirs) => {
+                !(acquire.is_decided_anew(limits) && was_refused_by_other_shard(theirs))
+            }
+            _ => !may_differ,
+        };
+        applies.then_some(reply)
     }
 
     /// Whether the charge of the acquire `id` is another region's to roll back.
@@ -236,6 +266,16 @@ impl Shard {
         self.cached_reply(undone_marker_id(Refund::rollback_id(id))).is_some()
             || (self.cached_reply(peer_reply_id(id)).is_some() && self.cached_reply(id).is_none())
     }
+}
+
+/// Whether a part is not admitted although all its own limits allow it.
+fn was_refused_by_other_shard(part: &Acquired) -> bool {
+    !part.admitted && part.decisions.iter().all(|decision| decision.allowed)
+}
+
+/// The id under which a peer's duplicate hold is removed.
+const fn peer_hold_id(hold: Key, charged_at: Stamp) -> RequestId {
+    RequestId { session: hold.high as u128 ^ u128::from_be_bytes(*b"hold-of-a-peer.."), seq: charged_at.0 }
 }
 
 /// The id under which a peer's reply is kept.

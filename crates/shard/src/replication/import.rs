@@ -16,7 +16,7 @@ use super::event::{Change, Charge, Event};
 use super::{Exchange, Frame, Replication, peer_reply_id};
 use crate::evaluate::TouchedCounter;
 use crate::refusal_id;
-use crate::{CachedReply, LimitSpec, RefundItem, Shard};
+use crate::{LimitSpec, RefundItem, Shard};
 
 /// A charge that is older than this was delayed by a fault.
 const DELAYED: Nanos = Nanos::from_secs(2);
@@ -139,6 +139,7 @@ impl Shard {
             &Change::ResetCorrection { id, units, .. } => self.add_correction(from, event, (id, units), at),
             // The sender of the latest reset has added up those reports: all resets together removed `total`.
             &Change::ResetTotal { total } => self.raise_reset_total(from, event, total, at),
+            &Change::Rollback { charged_at, .. } if self.is_removed_hold(key, charged_at) => {}
             &Change::Rollback { units, charged_at } => {
                 self.defer_rollback(&RefundItem { key, cost: units, charged_at }, spec, at);
                 self.change_counter(key, spec, at, |limit, state, out| {
@@ -174,11 +175,7 @@ impl Shard {
                 if self.replies.slots_used_by(reply.tenant)
                     < self.bounds.replies_per_tenant_max / REPLIES_DIVISOR
                 {
-                    self.replies.remember(CachedReply {
-                        id: peer_reply_id(reply.id),
-                        at,
-                        ..CachedReply::clone(reply)
-                    });
+                    self.remember_peer_reply(reply, at);
                     for check in [reply.id, refusal_id(reply.id)] {
                         self.undo_refund_if_refused(from, check, at);
                     }
