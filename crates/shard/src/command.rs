@@ -144,10 +144,14 @@ impl Acquire {
     }
 
     /// Has a [part](Self::is_part) decided here, even if another region has answered that a different shard refused its request.
-    /// The mark is the `shadow` flag of its digest.
+    /// That leaves out a part with reports or refunds, which that region has applied. The mark is the `shadow` flag of its digest.
     pub fn mark_decided_anew(&mut self, limits: &[LimitSpec]) {
-        let is_part = self.is_part(limits);
-        self.demands.last_mut().into_iter().for_each(|digest| digest.shadow |= is_part);
+        if self.is_part(limits)
+            && self.demands.iter().all(|demand| !demand.operation(limits).is_unconditional())
+            && let Some(digest) = self.demands.last_mut()
+        {
+            digest.shadow = true;
+        }
     }
 
     pub(crate) fn is_decided_anew(&self, limits: &[LimitSpec]) -> bool {

@@ -21,19 +21,20 @@ pub(super) struct LateChecks(BTreeMap<u64, (Instant, SmallVec<[Key; 2]>)>);
 impl LateChecks {
     /// Notes a request whose caller gets no decision on some of its counters.
     pub(super) fn record(&mut self, tag: u64, operation: &Operation, now: Instant) {
-        while let Some(oldest) = self.0.first_key_value().map(|(_, &(until, _))| until)
-            && (oldest <= now || self.0.len() >= CHECKS_MAX)
-        {
-            self.0.pop_first();
-        }
         let keys: SmallVec<_> = operation.keys_charged_if_late().collect();
         if !keys.is_empty() {
+            if self.0.len() >= CHECKS_MAX {
+                self.0.pop_first();
+            }
             self.0.insert(tag, (now + FOLLOW_UP_MAX, keys));
         }
     }
 
     /// Takes a node's answer to any request. Returns whether that ends a late check.
     pub(super) fn answered(&mut self, answer: &Answer, now: Instant) -> bool {
+        while let Some(oldest) = self.0.first_entry().filter(|oldest| oldest.get().0 <= now) {
+            oldest.remove();
+        }
         if !is_followed_up(&answer.outcome) {
             return self.0.remove(&answer.tag).is_some();
         }
@@ -47,10 +48,12 @@ impl LateChecks {
     }
 }
 
-/// Whether the node has answered without one of the owners, and may go on asking it.
+/// Whether the check passes without one of its owners, which the node may go on asking.
 pub(super) fn is_followed_up(outcome: &Outcome) -> bool {
     match outcome {
-        Outcome::Acquired(acquired) => acquired.decisions.contains(&Decision::NOT_EVALUATED),
+        Outcome::Acquired(acquired) => {
+            acquired.admitted && acquired.decisions.contains(&Decision::NOT_EVALUATED)
+        }
         other => *other == Outcome::Unanswered(UndecidedReason::Unreachable),
     }
 }

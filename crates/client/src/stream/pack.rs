@@ -82,6 +82,12 @@ impl Operation {
             && self.acquire_demands().all(|(demand, spec)| outlasts_deadline(spec) || demand.ask.is_peek())
     }
 
+    /// Whether it has only reports, refunds and peeks.
+    pub(super) fn has_no_check(&self) -> bool {
+        self.acquire_demands()
+            .all(|(demand, spec)| spec.limit.operation().is_report_or_refund() || demand.ask.is_peek())
+    }
+
     /// Whether it is a check that is [still sent](late::is_sent_overdue) after `timeout`.
     pub(super) fn is_sent_overdue(&self, timeout: Duration) -> bool {
         let Self::Exact { limits, what: RequestKind::Acquire(_) } = self else { return false };

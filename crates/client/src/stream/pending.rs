@@ -198,7 +198,10 @@ impl PendingRequests {
             stage,
             generated,
         });
-        if self.follows_late_charge(tag, &open, now) && self.may_keep(&open) {
+        if self.follows_late_charge(tag, &open, now)
+            && open.operation.has_no_check()
+            && self.open.count() < KEPT_REPORTS_MAX
+        {
             self.pause(tag, open, now);
             return Ok(());
         }
@@ -390,10 +393,13 @@ impl PendingRequests {
                 // A stream that is closing waits for that.
                 self.queues.primary.wake.notify_one();
             }
-            if open.responder.is_some() {
+            if open.responder.is_some() && (open.unsent_since.is_none() || self.is_passing_unsent(&open)) {
                 self.late_checks.record(tag, &open.operation, now);
             }
-            if open.stage == Stage::Paused {
+            // A refund that its caller may send again ends with its deadline, even unsent.
+            let is_given_up =
+                open.deadline <= now && open.responder.is_some() && !open.operation.outlasts_deadline();
+            if open.stage == Stage::Paused && !is_given_up {
                 if open.deadline <= now {
                     responders.extend(open.release_caller());
                 }

@@ -340,7 +340,8 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
     /// Starts over, once, if a part remembers a denial that no part has. Another region may have refused the request, and this
     /// one has heard that from some of its shards only.
     fn starts_anew(&mut self, passed: &mut Vec<Acquired>) -> bool {
-        if self.is_decided_anew || passed.iter().all(|acquired| acquired.admitted) {
+        let is_idempotent = self.id_chosen_by == IdChosenBy::Caller && self.digest.is_some();
+        if !is_idempotent || self.is_decided_anew || passed.iter().all(|acquired| acquired.admitted) {
             return false;
         }
         self.is_decided_anew = true;

@@ -3,10 +3,11 @@
 //! Retries and rounds are not in order, and a refund that comes first finds nothing to credit.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use leasehold_limit::Operation;
-use leasehold_limit::late::WhenLate;
+use leasehold_limit::late::{FOLLOW_UP_MAX, WhenLate};
 use leasehold_model::Key;
 use leasehold_shard::{Acquire, Demand, LimitSpec};
 use parking_lot::Mutex;
@@ -26,8 +27,8 @@ pub(crate) struct OpenCharges(Mutex<Charges>);
 #[derive(Default)]
 struct Charges {
     arrivals: u64,
-    /// By counter and the request's number in the order of arrival: from when a refund waits for it.
-    awaited_from: BTreeMap<(Key, u64), Time>,
+    /// By counter and the request's number in the order of arrival: when a refund waits for it.
+    awaited: BTreeMap<(Key, u64), Range<Time>>,
 }
 
 /// Keeps a request's charges open until it is dropped.
@@ -46,17 +47,19 @@ impl OpenCharges {
         answered_from: Time,
     ) -> ChargesGuard<'_> {
         let mut keys = SmallVec::new();
-        let Charges { arrivals, awaited_from } = &mut *self.0.lock();
+        let Charges { arrivals, awaited } = &mut *self.0.lock();
         *arrivals += 1;
         for (limits, acquire) in acquires {
             for demand in acquire.demands.iter().filter(|demand| !demand.ask.is_peek()) {
-                let from = match demand.operation(limits) {
-                    Operation::Report => Time(0),
+                let times = match demand.operation(limits) {
+                    Operation::Report => Time(0)..Time(u64::MAX),
                     Operation::Refund => continue,
-                    _ if demand.when_late(limits) == WhenLate::Charge => answered_from,
+                    _ if demand.when_late(limits) == WhenLate::Charge => {
+                        answered_from..answered_from + FOLLOW_UP_MAX
+                    }
                     _ => continue,
                 };
-                awaited_from.insert((demand.key, *arrivals), from);
+                awaited.insert((demand.key, *arrivals), times);
                 keys.push(demand.key);
             }
         }
@@ -65,13 +68,22 @@ impl OpenCharges {
 }
 
 impl ChargesGuard<'_> {
-    /// Waits for the earlier charges of the counters that `part` refunds.
+    /// Waits for the earlier charges of the counters that `part` refunds, unless it has hits too, which need a verdict in time.
     pub(super) async fn await_earlier(&self, part: &Part, timer: &impl Timer, deadline: Time) {
+        if part.acquire.demands.iter().any(|demand| demand.operation(&part.limits) == Operation::Count) {
+            return;
+        }
         let arrived = timer.now();
         let follows_charge = |demand: &Demand| {
             let earlier = (demand.key, 0)..(demand.key, self.number);
             demand.operation(&part.limits) == Operation::Refund
-                && self.open.0.lock().awaited_from.range(earlier).any(|(_, &from)| from <= arrived)
+                && self
+                    .open
+                    .0
+                    .lock()
+                    .awaited
+                    .range(earlier)
+                    .any(|(_, times)| times.start <= arrived && timer.now() < times.end)
         };
         let mut pause = POLL_MIN;
         while part.acquire.demands.iter().any(follows_charge) && timer.now() + pause < deadline {
@@ -84,7 +96,7 @@ impl ChargesGuard<'_> {
 impl Drop for ChargesGuard<'_> {
     fn drop(&mut self) {
         for &key in &self.keys {
-            self.open.0.lock().awaited_from.remove(&(key, self.number));
+            self.open.0.lock().awaited.remove(&(key, self.number));
         }
     }
 }

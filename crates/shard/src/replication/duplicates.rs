@@ -30,8 +30,7 @@ impl Shard {
             return;
         };
         let (Reply::Acquired(own), Reply::Acquired(other)) = (&own.reply, &theirs.reply) else { return };
-        let (charged_at, peer_charged_at, has_same_verdict) =
-            (own.at, other.at, own.admitted == other.admitted);
+        let (charged_at, has_same_verdict) = (own.at, own.admitted == other.admitted);
         let own_refunds = effects
             .iter()
             .any(Effect::is_refund)
@@ -39,14 +38,10 @@ impl Shard {
             .flatten();
         self.undo_waiting_refunds(from, (theirs, effects), own_refunds.as_deref(), charged_at, at);
         if from > self.replication.own_region() {
-            // Until the peer's rollback arrives, its hold would let the reservation be settled a second time.
-            for Effect { key, spec, units, .. } in effects.iter().filter(|_| has_same_verdict) {
-                if spec.limit.operation() == Operation::Hold
-                    && *units > 0
-                    && self.mark_undone(peer_hold_id(*key, peer_charged_at), theirs.tenant, at)
-                {
-                    self.credit(*key, spec, *units, at);
-                }
+            let is_hold =
+                |effect: &&Effect| effect.units > 0 && effect.spec.limit.operation() == Operation::Hold;
+            for hold in effects.iter().filter(is_hold).filter(|_| has_same_verdict) {
+                self.mark_undone(duplicate_hold_id(hold.key, from), theirs.tenant, at);
             }
             return;
         }
@@ -76,9 +71,18 @@ impl Shard {
         }
     }
 
-    /// Whether a peer's charge was a duplicate hold, which this region has removed ahead of its rollback.
-    pub(super) fn is_removed_hold(&self, key: Key, charged_at: Stamp) -> bool {
-        self.cached_reply(undone_marker_id(peer_hold_id(key, charged_at))).is_some()
+    /// The units of a hold that peers are about to roll back as duplicates. They must not let it be settled a second time.
+    pub(super) fn duplicate_holds(&self, hold: Key, at: Stamp) -> u64 {
+        let marker = |peer| undone_marker_id(duplicate_hold_id(hold, peer));
+        let is_marked =
+            |&peer: &usize| self.replies.unexpired(marker(peer), at, self.bounds.retry_window).is_some();
+        self.replication.peers().filter(is_marked).count() as u64
+    }
+
+    /// Call it when a rollback of `key` arrives from `peer`.
+    pub(super) fn forget_duplicate_hold(&mut self, key: Key, peer: usize) {
+        let RequestId { session, seq } = undone_marker_id(duplicate_hold_id(key, peer));
+        self.replies.settle(session, seq + 1);
     }
 
     /// Rolls back this region's charge for a call that a peer has charged too.
@@ -228,11 +232,16 @@ impl Shard {
         is_new
     }
 
-    /// Keeps a peer's reply for retries. One that decides its request stays, because this region may have acted on it.
+    /// Keeps a peer's reply for retries, unless an earlier one says more. A denial says most, because this region or its sender
+    /// may have rolled back other shards for it.
     pub(super) fn remember_peer_reply(&mut self, theirs: &CachedReply, at: Stamp) {
+        let rank = |reply: &Reply| match reply {
+            Reply::Acquired(part) if !was_refused_by_other_shard(part) => Some(!part.admitted),
+            _ => None,
+        };
         let id = peer_reply_id(theirs.id);
         let known = self.replies.cached_reply(id, theirs.fingerprint, at, self.bounds.retry_window);
-        if !matches!(known, Some(Reply::Acquired(known)) if !was_refused_by_other_shard(&known)) {
+        if known.as_ref().and_then(rank) <= rank(&theirs.reply) {
             self.replies.remember(CachedReply { id, at, ..theirs.clone() });
         }
     }
@@ -273,9 +282,10 @@ fn was_refused_by_other_shard(part: &Acquired) -> bool {
     !part.admitted && part.decisions.iter().all(|decision| decision.allowed)
 }
 
-/// The id under which a peer's duplicate hold is removed.
-const fn peer_hold_id(hold: Key, charged_at: Stamp) -> RequestId {
-    RequestId { session: hold.high as u128 ^ u128::from_be_bytes(*b"hold-of-a-peer.."), seq: charged_at.0 }
+/// The id under which a peer's duplicate of a hold is noted. It has a session of its own.
+const fn duplicate_hold_id(hold: Key, peer: usize) -> RequestId {
+    let session = ((peer as u128) << u64::BITS) | hold.high as u128;
+    RequestId { session: session ^ u128::from_be_bytes(*b"hold-of-the-peer"), seq: 0 }
 }
 
 /// The id under which a peer's reply is kept.

@@ -139,8 +139,8 @@ impl Shard {
             &Change::ResetCorrection { id, units, .. } => self.add_correction(from, event, (id, units), at),
             // The sender of the latest reset has added up those reports: all resets together removed `total`.
             &Change::ResetTotal { total } => self.raise_reset_total(from, event, total, at),
-            &Change::Rollback { charged_at, .. } if self.is_removed_hold(key, charged_at) => {}
             &Change::Rollback { units, charged_at } => {
+                self.forget_duplicate_hold(key, from);
                 self.defer_rollback(&RefundItem { key, cost: units, charged_at }, spec, at);
                 self.change_counter(key, spec, at, |limit, state, out| {
                     // A bucket credits less the longer it held the charge. A strict one assumes the longest that it can have been.

@@ -87,10 +87,13 @@ impl Shard {
     /// When the reservation that `spec` settles or renews was charged to `key`. `None` if that is no longer possible.
     pub(crate) fn reserved_at(&self, key: Key, spec: &LimitSpec, at: Stamp) -> Option<Stamp> {
         let operation = spec.limit.operation();
-        let hold = self.table.get(hold_key(key, operation.hold()?))?;
+        let hold_key = hold_key(key, operation.hold()?);
+        let hold = self.table.get(hold_key)?;
         let State::Log(log) = hold.state.get() else { return None };
         let &(charged_at, _) = log.entries().back()?;
-        let is_open = at.since(charged_at) < self.limits.get(hold.limit).spec.limit.period();
+        let is_open = at.since(charged_at) < self.limits.get(hold.limit).spec.limit.period()
+            && log.entries().iter().map(|&(_, units)| units).sum::<u64>()
+                > self.duplicate_holds(hold_key, at);
         let is_renewal = matches!(operation, Operation::Renew { .. });
         (is_open && (!is_renewal || self.still_counts(key, spec, charged_at, at))).then_some(charged_at)
     }
