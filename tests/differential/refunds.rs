@@ -110,6 +110,23 @@ fn a_refund_does_not_overtake_a_check_that_has_failed_open() {
 }
 
 #[test]
+fn a_sidecar_drops_a_refund_without_an_id_that_times_out_behind_a_late_check() {
+    simulate(async {
+        let world = World::new(1, 1, &rules(&["limit: 9/day, algorithm: fixed_window"]));
+        pause(500).await;
+        let calls = async {
+            world.send(0, &Call::check("a", 4).hurried()).await;
+            Call::check("a", 3).recording(Usage::Refund).hurried().send(&world.processes[0]).await
+        };
+
+        let ((), refunded) = join(delay_owners(&world, 0, 90), calls).await;
+
+        assert!(refunded.is_err(), "{refunded:?}");
+        assert_eq!(world.remaining("a").await, [5]);
+    });
+}
+
+#[test]
 fn a_refund_of_one_rule_goes_to_the_region_that_refused_its_check() {
     let others = ["limit: 1000/day, lease: never, shard_with: r0", "concurrency: 5, on_unavailable: deny"];
     for (other, process) in others.into_iter().flat_map(|other| (0..6).map(move |process| (other, process))) {
