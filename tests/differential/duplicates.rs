@@ -113,6 +113,31 @@ fn a_settlement_that_is_repeated_after_a_duplicate_reservation_has_arrived_chang
 }
 
 #[test]
+fn a_slot_that_several_regions_gave_out_can_be_renewed_at_once() {
+    sweep(60, async |mut rng| {
+        let world = World::new(3, rng.below(u64::MAX), &rules(&["concurrency: 1, reservation_ttl: 5m"]));
+        let (call, first, gap_ms) = (with_id(1), rng.index(3), rng.below(250));
+        let processes: Vec<_> =
+            (0..2 + rng.index(2)).map(|nth| &world.processes[(first + nth) % 3]).collect();
+        pause(2_000).await;
+        let reserved = join_all(processes.iter().map(|&process| call.reserve(process))).await;
+        let id = reserved[0].as_ref().expect("an answer").reservation.as_ref().expect("admitted");
+        pause(gap_ms).await;
+
+        let mut answers = vec![processes[0].renew(id, None).await];
+        pause(1_000).await;
+        answers.push(processes[0].renew(id, None).await);
+        answers.push(processes[0].settle(id, Settlement::new(None, &[]), None).await);
+
+        let usage = final_usage(&world).await;
+        expect(
+            answers.iter().all(|answer| *answer == Ok(true)) && usage == [0],
+            (first, processes.len(), gap_ms, answers, usage),
+        )
+    });
+}
+
+#[test]
 fn a_check_that_one_region_refused_and_another_decided_anew_is_answered_and_charged_as_a_whole() {
     sweep(60, async |mut rng| {
         let mut limits = vec!["limit: 1000/day"; 2 + rng.index(2)];

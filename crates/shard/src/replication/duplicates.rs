@@ -235,9 +235,9 @@ impl Shard {
     /// Keeps a peer's reply for retries, unless an earlier one says more. A denial says most, because this region or its sender
     /// may have rolled back other shards for it.
     pub(super) fn remember_peer_reply(&mut self, theirs: &CachedReply, at: Stamp) {
-        let rank = |reply: &Reply| match reply {
-            Reply::Acquired(part) if !was_refused_by_other_shard(part) => Some(!part.admitted),
-            _ => None,
+        let rank = |reply: &Reply| {
+            let Reply::Acquired(part) = reply else { return None };
+            (!was_refused_by_other_shard(part)).then_some(!part.admitted)
         };
         let id = peer_reply_id(theirs.id);
         let known = self.replies.cached_reply(id, theirs.fingerprint, at, self.bounds.retry_window);
@@ -261,13 +261,8 @@ impl Shard {
         let last = acquire.demands.last()?;
         let may_differ = matches!(last.operation(limits), Operation::Bind | Operation::BindRefused)
             && last.key.high & ONLY_COPIES_OF_ONE_REGION == 0;
-        let applies = match &reply {
-            Reply::Acquired(theirs) => {
-                !(acquire.is_decided_anew(limits) && was_refused_by_other_shard(theirs))
-            }
-            _ => !may_differ,
-        };
-        applies.then_some(reply)
+        let Reply::Acquired(theirs) = &reply else { return (!may_differ).then_some(reply) };
+        (!(acquire.is_decided_anew(limits) && was_refused_by_other_shard(theirs))).then_some(reply)
     }
 
     /// Whether the charge of the acquire `id` is another region's to roll back.

@@ -126,8 +126,9 @@ impl Shard {
         });
         let (hold, charged_at) = (hold_key(key, operation.hold()?), self.reserved_at(key, spec, at)?);
         let (spec, hold_spec) = (Arc::new(spec.clone()), self.stored_spec(hold)?);
-        // Two regions may both have applied a retried reservation.
-        let units = self.credit(hold, &hold_spec, u64::MAX, at);
+        // Two regions may both have applied a retried reservation. A renewal leaves the duplicate to its rollback.
+        let is_renewal = matches!(operation, Operation::Renew { .. });
+        let units = self.credit(hold, &hold_spec, if is_renewal { 1 } else { u64::MAX }, at);
         self.export(hold, &hold_spec, at, Change::credit(units));
         if let Operation::Settle { cost, .. } = operation {
             if !self.is_leased(hold) {
