@@ -75,7 +75,7 @@ async fn delay_owners(world: &World, way: u64, ms: u64) {
 }
 
 #[test]
-fn a_refund_does_not_overtake_a_check_that_has_failed_open() {
+fn no_refund_or_reset_overtakes_a_check_that_has_failed_open() {
     sweep(200, async |mut rng| {
         let quota = "limit: 9/day, algorithm: fixed_window";
         let text = match rng.index(4) {
@@ -84,7 +84,7 @@ fn a_refund_does_not_overtake_a_check_that_has_failed_open() {
         };
         let world = World::with_all_addresses(rng.below(u64::MAX), &text);
         let (process, way, ms) = (rng.index(6), rng.below(4), rng.pick(&[25, 40, 90]));
-        let is_from_envoy = !rng.one_in(3);
+        let (credit, expected) = rng.pick(&[("negative hits", 1), ("refund", 1), ("reset", 0)]);
         pause(500).await;
         if rng.one_in(2) {
             // A sidecar opens its direct streams.
@@ -96,16 +96,21 @@ fn a_refund_does_not_overtake_a_check_that_has_failed_open() {
             pause(3).await;
             assert!(world.send(process, &Call::check("a", 4).hurried()).await.is_allowed());
             pause(rng.below(2) * rng.below(ms)).await;
-            let envoys = Call { hits: &[Hits::Negative], ..Call::check("a", 3).hurried() };
-            let refund = if is_from_envoy { envoys } else { Call::check("a", 3).recording(Usage::Refund) };
-            world.send(process, &refund).await;
+            let refund = Call::check("a", 3);
+            match credit {
+                "negative hits" => {
+                    drop(world.send(process, &Call { hits: &[Hits::Negative], ..refund.hurried() }).await)
+                }
+                "refund" => drop(world.send(process, &refund.recording(Usage::Refund)).await),
+                _ => drop(refund.reset(&world.processes[process]).await),
+            }
         };
 
         join(delay_owners(&world, way, ms), calls).await;
 
         pause(2_000).await;
         let usage = Call::check("a", 0).used(&world.processes[0]).await;
-        expect(usage.iter().all(|&(used, ..)| used == 1), (usage, process, way, ms, is_from_envoy, text))
+        expect(usage.iter().all(|&(used, ..)| used == expected), (usage, process, way, ms, credit, text))
     });
 }
 

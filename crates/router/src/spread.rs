@@ -64,6 +64,10 @@ impl<H: Host> Router<H> {
         let (timeout, is_report) = (deadline.since(arrived), is_report(&batch));
         let when_late = late::classify(&mut batch, if is_report { REPORT_MAX } else { timeout }, level);
         let routing = Routing { shards, level, arrived, deadline, is_report, when_late };
+        if let [Command::Reset(Reset { keys })] = &batch.commands[..] {
+            let own = self.0.open_charges.open(std::iter::empty(), arrived);
+            box_in_place(|| own.await_earlier(keys, self.host(), arrived + timeout / 2)).await;
+        }
         // A caller's id is first recorded on a shard that the id selects, which detects its reuse for other
         // counters.
         // The rare paths are boxed, so that the future of a plain check does not carry their size.

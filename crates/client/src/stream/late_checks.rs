@@ -50,10 +50,7 @@ impl LateChecks {
 
 /// Whether the check passes without one of its owners, which the node may go on asking.
 pub(super) fn is_followed_up(outcome: &Outcome) -> bool {
-    match outcome {
-        Outcome::Acquired(acquired) => {
-            acquired.admitted && acquired.decisions.contains(&Decision::NOT_EVALUATED)
-        }
-        other => *other == Outcome::Unanswered(UndecidedReason::Unreachable),
-    }
+    *outcome == Outcome::Unanswered(UndecidedReason::Unreachable)
+        || matches!(outcome, Outcome::Acquired(acquired)
+            if acquired.admitted && acquired.decisions.contains(&Decision::NOT_EVALUATED))
 }

@@ -82,7 +82,7 @@ impl Operation {
             && self.acquire_demands().all(|(demand, spec)| outlasts_deadline(spec) || demand.ask.is_peek())
     }
 
-    /// Whether it has only reports, refunds and peeks.
+    /// Whether it has no demands but reports, refunds and peeks.
     pub(super) fn has_no_check(&self) -> bool {
         self.acquire_demands()
             .all(|(demand, spec)| spec.limit.operation().is_report_or_refund() || demand.ask.is_peek())
@@ -100,6 +100,13 @@ impl Operation {
         self.acquire_demands()
             .filter(move |(_, spec)| spec.limit.operation() == operation)
             .map(|(demand, _)| demand.key)
+    }
+
+    /// The counters that it refunds or resets.
+    pub(super) fn credited_keys(&self) -> impl Iterator<Item = Key> {
+        let reset =
+            if let Self::Exact { what: RequestKind::Reset(keys), .. } = self { &keys[..] } else { &[] };
+        self.keys_under(leasehold_limit::Operation::Refund).chain(reset.iter().copied())
     }
 
     /// The counters that it checks under rules that fail open.

@@ -58,7 +58,7 @@ pub(super) struct PendingRequests {
     timer: Option<Instant>,
     /// Tags of open lease requests.
     leases: BTreeMap<RequestId, u64>,
-    /// Tags of paused refunds whose callers still wait.
+    /// Tags of paused refunds and resets whose callers still wait.
     awaited_refunds: BTreeSet<u64>,
     late_checks: LateChecks,
     pub(super) queues: Queues,
@@ -396,7 +396,7 @@ impl PendingRequests {
             if open.responder.is_some() && (open.unsent_since.is_none() || self.is_passing_unsent(&open)) {
                 self.late_checks.record(tag, &open.operation, now);
             }
-            // A refund that its caller may send again ends with its deadline, even unsent.
+            // A refund or reset that its caller may send again ends with its deadline, even unsent.
             let is_given_up =
                 open.deadline <= now && open.responder.is_some() && !open.operation.outlasts_deadline();
             if open.stage == Stage::Paused && !is_given_up {
@@ -481,10 +481,10 @@ impl PendingRequests {
             && self.open.count() < KEPT_CHECKS_MAX
     }
 
-    /// Whether it refunds a counter with an earlier report or late check that is still unconfirmed. Sent now, it could find
-    /// nothing to credit.
+    /// Whether it refunds or resets a counter with an earlier report or late check that is still unconfirmed. Sent now, it
+    /// could find nothing to credit.
     fn follows_late_charge(&self, tag: u64, open: &OpenRequest, now: Instant) -> bool {
-        open.operation.keys_under(leasehold_limit::Operation::Refund).any(|refunded| {
+        open.operation.credited_keys().any(|refunded| {
             let kept = self.open.before(tag).filter(|one| {
                 one.stage == Stage::Paused || (one.responder.is_none() && one.stage != Stage::Confirmed)
             });

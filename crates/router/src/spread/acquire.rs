@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use futures_util::future::{FutureExt as _, join, join_all};
 use leasehold_limit::late::{GRACE, lockout_grace};
 use leasehold_limit::{Decision, Operation, TokenRequest};
+use leasehold_model::Key;
 use leasehold_model::future::box_in_place;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Refusal, Reply};
@@ -239,7 +240,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             self.parts.iter().map(|part| self.part_call(part, Operation::Bind, false)).collect();
         let replies = self.parts.iter().zip(&calls).map(|(part, call)| async move {
             let open = self.open_charges(slice::from_ref(part));
-            open.await_earlier(part, self.router.host(), self.deadline).await;
+            open.await_earlier(&refunded_keys(part), self.router.host(), self.deadline).await;
             self.reply(part, call).await
         });
         let mut outcomes = Vec::with_capacity(calls.len());
@@ -466,4 +467,12 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
 /// Whether a limit of this part refused. A part that only remembers another shard's denial is not admitted either.
 pub(super) fn is_denial(acquired: &Acquired) -> bool {
     !acquired.admitted && acquired.decisions.iter().any(|decision| !decision.allowed)
+}
+
+/// The counters whose earlier charges a part waits for. It waits for none if it has hits too, which need a verdict in time.
+fn refunded_keys(Part { limits, acquire, .. }: &Part) -> Vec<Key> {
+    let under =
+        |operation| acquire.demands.iter().filter(move |demand| demand.operation(limits) == operation);
+    let has_hits = under(Operation::Count).next().is_some();
+    under(Operation::Refund).filter(|_| !has_hits).map(|demand| demand.key).collect()
 }

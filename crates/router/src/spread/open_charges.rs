@@ -1,4 +1,4 @@
-//! Keeps refunds behind the charges that go on after their callers are answered: reports, and checks that fail open.
+//! Keeps refunds and resets behind the charges that go on after their callers are answered: reports, and checks that fail open.
 //!
 //! Retries and rounds are not in order, and a refund that comes first finds nothing to credit.
 
@@ -9,11 +9,10 @@ use std::time::Duration;
 use leasehold_limit::Operation;
 use leasehold_limit::late::{FOLLOW_UP_MAX, WhenLate};
 use leasehold_model::Key;
-use leasehold_shard::{Acquire, Demand, LimitSpec};
+use leasehold_shard::{Acquire, LimitSpec};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use super::split::Part;
 use crate::{Time, Timer};
 
 /// The first and the longest pause before a refund looks again.
@@ -51,13 +50,13 @@ impl OpenCharges {
         *arrivals += 1;
         for (limits, acquire) in acquires {
             for demand in acquire.demands.iter().filter(|demand| !demand.ask.is_peek()) {
-                let times = match demand.operation(limits) {
-                    Operation::Report => Time(0)..Time(u64::MAX),
-                    Operation::Refund => continue,
-                    _ if demand.when_late(limits) == WhenLate::Charge => {
-                        answered_from..answered_from + FOLLOW_UP_MAX
-                    }
-                    _ => continue,
+                let operation = demand.operation(limits);
+                let times = if operation == Operation::Report {
+                    Time(0)..Time(u64::MAX)
+                } else if operation != Operation::Refund && demand.when_late(limits) == WhenLate::Charge {
+                    answered_from..answered_from + FOLLOW_UP_MAX
+                } else {
+                    continue;
                 };
                 awaited.insert((demand.key, *arrivals), times);
                 keys.push(demand.key);
@@ -68,25 +67,15 @@ impl OpenCharges {
 }
 
 impl ChargesGuard<'_> {
-    /// Waits for the earlier charges of the counters that `part` refunds, unless it has hits too, which need a verdict in time.
-    pub(super) async fn await_earlier(&self, part: &Part, timer: &impl Timer, deadline: Time) {
-        if part.acquire.demands.iter().any(|demand| demand.operation(&part.limits) == Operation::Count) {
-            return;
-        }
+    /// Waits for the earlier charges of these counters, until `deadline` at most.
+    pub(super) async fn await_earlier(&self, keys: &[Key], timer: &impl Timer, deadline: Time) {
         let arrived = timer.now();
-        let follows_charge = |demand: &Demand| {
-            let earlier = (demand.key, 0)..(demand.key, self.number);
-            demand.operation(&part.limits) == Operation::Refund
-                && self
-                    .open
-                    .0
-                    .lock()
-                    .awaited
-                    .range(earlier)
-                    .any(|(_, times)| times.start <= arrived && timer.now() < times.end)
+        let has_earlier = |&key: &Key| {
+            let is_awaited = |times: &Range<Time>| times.start <= arrived && timer.now() < times.end;
+            self.open.0.lock().awaited.range((key, 0)..(key, self.number)).any(|(_, times)| is_awaited(times))
         };
         let mut pause = POLL_MIN;
-        while part.acquire.demands.iter().any(follows_charge) && timer.now() + pause < deadline {
+        while keys.iter().any(has_earlier) && timer.now() + pause < deadline {
             timer.sleep_until(timer.now() + pause).await;
             pause = (pause * 2).min(POLL_MAX);
         }
