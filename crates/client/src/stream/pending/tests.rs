@@ -59,7 +59,7 @@ fn lease(usage_reports: usize) -> Option<Operation> {
 }
 
 fn reset(keys: usize) -> Option<Operation> {
-    Operation::exact(Vec::new(), Command::Reset(Reset { keys: vec![Key::MIN; keys] }))
+    Operation::exact(Vec::new(), Command::Reset(Reset { keys: vec![Key::from_u128(99); keys] }))
 }
 
 fn marked(operation: leasehold_limit::Operation) -> RequestedLimit {
