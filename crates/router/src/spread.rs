@@ -65,7 +65,7 @@ impl<H: Host> Router<H> {
         let when_late = late::classify(&mut batch, if is_report { REPORT_MAX } else { timeout }, level);
         let routing = Routing { shards, level, arrived, deadline, is_report, when_late };
         if let [Command::Reset(Reset { keys })] = &batch.commands[..] {
-            let own = self.0.open_charges.open(std::iter::empty(), arrived);
+            let own = self.0.open_charges.arrive();
             box_in_place(|| own.await_earlier(keys, self.host(), arrived + timeout / 2)).await;
         }
         // A caller's id is first recorded on a shard that the id selects, which detects its reuse for other

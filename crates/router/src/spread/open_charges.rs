@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use leasehold_limit::Operation;
@@ -21,13 +23,10 @@ const POLL_MAX: Duration = Duration::from_millis(25);
 
 /// The charges under way at one node.
 #[derive(Default)]
-pub(crate) struct OpenCharges(Mutex<Charges>);
-
-#[derive(Default)]
-struct Charges {
-    arrivals: u64,
+pub(crate) struct OpenCharges {
+    arrivals: AtomicU64,
     /// By counter and the request's number in the order of arrival: when a refund waits for it.
-    awaited: BTreeMap<(Key, u64), Range<Time>>,
+    awaited: Mutex<BTreeMap<(Key, u64), Range<Time>>>,
 }
 
 /// Keeps a request's charges open until it is dropped.
@@ -38,6 +37,11 @@ pub(super) struct ChargesGuard<'a> {
 }
 
 impl OpenCharges {
+    /// The place of a request that charges nothing.
+    pub(super) fn arrive(&self) -> ChargesGuard<'_> {
+        ChargesGuard { open: self, keys: SmallVec::new(), number: self.arrivals.fetch_add(1, Relaxed) }
+    }
+
     /// Makes later refunds wait for the reports among `acquires`. They wait for checks that fail open too, but only from
     /// `answered_from`, the earliest that one can pass uncharged.
     pub(super) fn open<'a>(
@@ -45,9 +49,7 @@ impl OpenCharges {
         acquires: impl Iterator<Item = (&'a [LimitSpec], &'a Acquire)>,
         answered_from: Time,
     ) -> ChargesGuard<'_> {
-        let mut keys = SmallVec::new();
-        let Charges { arrivals, awaited } = &mut *self.0.lock();
-        *arrivals += 1;
+        let mut guard = self.arrive();
         for (limits, acquire) in acquires {
             for demand in acquire.demands.iter().filter(|demand| !demand.ask.is_peek()) {
                 let operation = demand.operation(limits);
@@ -58,11 +60,11 @@ impl OpenCharges {
                 } else {
                     continue;
                 };
-                awaited.insert((demand.key, *arrivals), times);
-                keys.push(demand.key);
+                self.awaited.lock().insert((demand.key, guard.number), times);
+                guard.keys.push(demand.key);
             }
         }
-        ChargesGuard { open: self, keys, number: *arrivals }
+        guard
     }
 }
 
@@ -72,7 +74,7 @@ impl ChargesGuard<'_> {
         let arrived = timer.now();
         let has_earlier = |&key: &Key| {
             let is_awaited = |times: &Range<Time>| times.start <= arrived && timer.now() < times.end;
-            self.open.0.lock().awaited.range((key, 0)..(key, self.number)).any(|(_, times)| is_awaited(times))
+            self.open.awaited.lock().range((key, 0)..(key, self.number)).any(|(_, times)| is_awaited(times))
         };
         let mut pause = POLL_MIN;
         while keys.iter().any(has_earlier) && timer.now() + pause < deadline {
@@ -85,7 +87,7 @@ impl ChargesGuard<'_> {
 impl Drop for ChargesGuard<'_> {
     fn drop(&mut self) {
         for &key in &self.keys {
-            self.open.0.lock().awaited.remove(&(key, self.number));
+            self.open.awaited.lock().remove(&(key, self.number));
         }
     }
 }
