@@ -275,6 +275,18 @@ pub struct Acquired {
 }
 
 impl Acquired {
+    /// Whether one of its own limits refused.
+    #[must_use]
+    pub fn is_denial(&self) -> bool {
+        !self.admitted && !self.is_denied_elsewhere()
+    }
+
+    /// Whether it is a part of a request, and only remembers another shard's denial.
+    #[must_use]
+    pub fn is_denied_elsewhere(&self) -> bool {
+        !self.admitted && self.decisions.iter().all(|decision| decision.allowed)
+    }
+
     /// Whether a shadow limit refuses, and it is admitted without taking anything.
     #[must_use]
     pub fn is_shadow_refusal(&self) -> bool {

@@ -191,7 +191,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         if let Some(check) = self.check {
             check.record(part, acquired);
         }
-        if is_denial(acquired) {
+        if acquired.is_denial() {
             // The caller's next request must ask this shard first, even while another part of this one is still waiting.
             self.router.0.recent_refusals.lock().record(part, acquired, self.router.host().now());
         } else {
@@ -264,7 +264,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
             // The parts that passed move to the front, followed by the first that was denied.
             for (index, (call, reply)) in (first..).zip(replies) {
                 match reply {
-                    Ok(Reply::Acquired(acquired)) if !is_denial(&acquired) => {
+                    Ok(Reply::Acquired(acquired)) if !acquired.is_denial() => {
                         self.parts[passed.len()..=index].rotate_right(1);
                         passed.push(acquired);
                     }
@@ -462,11 +462,6 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
         let settled = self.batch.settled.clone();
         self.router.shard_call(part.shard, Batch { settled, ..Batch::of(limits, Command::Acquire(acquire)) })
     }
-}
-
-/// Whether a limit of this part refused. A part that only remembers another shard's denial is not admitted either.
-pub(super) fn is_denial(acquired: &Acquired) -> bool {
-    !acquired.admitted && acquired.decisions.iter().any(|decision| !decision.allowed)
 }
 
 /// The counters whose earlier charges a part waits for. It waits for none if it has hits too, which need a verdict in time.

@@ -15,7 +15,7 @@ use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, LimitSpec, Reply};
 use parking_lot::Mutex;
 
-use super::acquire::{MultiShardAcquire, is_denial, may_start_early};
+use super::acquire::{MultiShardAcquire, may_start_early};
 use super::reports::REPORT_MAX;
 use super::split::{Outcome, Part, PartId, merge_acquired, required_parts_pass, split_acquire};
 use crate::await_recall::changes_when_refused;
@@ -62,11 +62,11 @@ impl RunningCheck {
     }
 
     pub(super) fn denial_of(&self, part: &Part) -> Option<Acquired> {
-        self.replies.lock().get(&part.id())?.clone().filter(is_denial)
+        self.replies.lock().get(&part.id())?.clone().filter(Acquired::is_denial)
     }
 
     pub(super) fn is_refused(&self) -> bool {
-        self.replies.lock().values().flatten().any(is_denial)
+        self.replies.lock().values().flatten().any(Acquired::is_denial)
     }
 
     pub(super) fn is_aborted(&self) -> bool {
@@ -206,7 +206,7 @@ impl<H: Host> Router<H> {
             && !reply.is_provisional(limits, acquire)
             && !reply.may_pass_on_retry(limits, acquire)
             && let Reply::Acquired(previewed) = reply
-            && is_denial(&previewed)
+            && previewed.is_denial()
             && !check.has_begun(&part)
         {
             if must_be_stored {

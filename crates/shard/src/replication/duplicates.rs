@@ -14,7 +14,7 @@ use super::export::may_retry_in_other_region;
 use super::{Replication, hold_key};
 use crate::command::ONLY_COPIES_OF_ONE_REGION;
 use crate::request_ids::refund_ids;
-use crate::{Acquire, Acquired, CachedReply, LimitSpec, Refund, RefundItem, Reply, Shard};
+use crate::{Acquire, CachedReply, LimitSpec, Refund, RefundItem, Reply, Shard};
 
 impl Shard {
     /// Undoes a request that a peer has applied too, before either knew of the other. The higher index undoes what both did.
@@ -237,7 +237,7 @@ impl Shard {
     pub(super) fn remember_peer_reply(&mut self, theirs: &CachedReply, at: Stamp) {
         let rank = |reply: &Reply| {
             let Reply::Acquired(part) = reply else { return None };
-            (!was_refused_by_other_shard(part)).then_some(!part.admitted)
+            (!part.is_denied_elsewhere()).then_some(!part.admitted)
         };
         let id = peer_reply_id(theirs.id);
         let known = self.replies.cached_reply(id, theirs.fingerprint, at, self.bounds.retry_window);
@@ -262,7 +262,7 @@ impl Shard {
         let may_differ = matches!(last.operation(limits), Operation::Bind | Operation::BindRefused)
             && last.key.high & ONLY_COPIES_OF_ONE_REGION == 0;
         let Reply::Acquired(theirs) = &reply else { return (!may_differ).then_some(reply) };
-        (!(acquire.is_decided_anew(limits) && was_refused_by_other_shard(theirs))).then_some(reply)
+        (!(acquire.is_decided_anew(limits) && theirs.is_denied_elsewhere())).then_some(reply)
     }
 
     /// Whether the charge of the acquire `id` is another region's to roll back.
@@ -270,11 +270,6 @@ impl Shard {
         self.cached_reply(undone_marker_id(Refund::rollback_id(id))).is_some()
             || (self.cached_reply(peer_reply_id(id)).is_some() && self.cached_reply(id).is_none())
     }
-}
-
-/// Whether a part is not admitted although all its own limits allow it.
-fn was_refused_by_other_shard(part: &Acquired) -> bool {
-    !part.admitted && part.decisions.iter().all(|decision| decision.allowed)
 }
 
 /// The id under which a peer's duplicate of a hold is noted. It has a session of its own.

@@ -7,10 +7,10 @@ use futures_util::future::{FutureExt as _, join_all};
 use leasehold_lease::recall::PROVISIONAL;
 use leasehold_limit::Limit;
 use leasehold_model::{Key, Nanos};
-use leasehold_shard::{Demand, is_pending};
+use leasehold_shard::{Acquired, Demand, is_pending};
 
 use super::scarcest::charges;
-use super::{MultiShardAcquire, Part, Remaining, is_denial};
+use super::{MultiShardAcquire, Part, Remaining};
 use crate::Host;
 use crate::spread::arrival_order::Ticket;
 use crate::time::timeout_at;
@@ -136,7 +136,7 @@ impl<'a, H: Host> MultiShardAcquire<'a, H> {
 
     async fn outlook(&self, index: usize) -> Outlook {
         let part = &self.parts[index];
-        let Some(denied) = self.preview(part, &part.acquire).await.filter(is_denial) else {
+        let Some(denied) = self.preview(part, &part.acquire).await.filter(Acquired::is_denial) else {
             return Outlook::Passes;
         };
         let may_pass = part.acquire.demands.iter().zip(&denied.decisions).all(|(demand, decision)| {
