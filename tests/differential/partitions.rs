@@ -1,9 +1,14 @@
 //! What a region gets of a strict limit while links between regions are broken.
 
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use leasehold_decide::{Decider as _, Settlement};
+use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
-use crate::{ALGORITHMS, simulate};
+use crate::{ALGORITHMS, expect, simulate, sweep};
 
 fn strict(algorithm: &str) -> World {
     World::new(3, 1, &rules(&[&format!("limit: 900/year, algorithm: {algorithm}, on_unavailable: deny")]))
@@ -59,4 +64,38 @@ fn a_settlement_returns_its_tokens_to_the_side_that_reserved_them() {
             });
         }
     }
+}
+
+/// Sends `rate` checks a second, and returns when the admitted ones were answered.
+async fn steady(world: &World, process: usize, rate: u64, cost: u64, ms: Range<u64>) -> Vec<u64> {
+    let started = Instant::now();
+    let check = async |at| {
+        pause(at).await;
+        let call = Call { timeout: Some(Duration::from_millis(500)), ..Call::check("a", cost) };
+        let is_allowed = world.send(process, &call).await.is_allowed();
+        is_allowed.then(|| u64::try_from(started.elapsed().as_millis()).unwrap())
+    };
+    join_all(ms.step_by(usize::try_from(1_000 / rate).unwrap()).map(check))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+#[test]
+fn the_claim_of_a_lost_region_leaves_the_others_a_part_of_the_rate() {
+    sweep(12, async |mut rng| {
+        let (regions, algorithm) = (rng.pick(&[2, 3, 5]), rng.pick(&ALGORITHMS));
+        let text = rules(&[&format!("limit: 120/s, algorithm: {algorithm}, on_unavailable: deny")]);
+        let world = World::new(regions, rng.below(u64::MAX), &text);
+        let ((rate, cost), lost_at) = (rng.pick(&[(30, 2), (60, 1), (100, 1)]), 2_000 + rng.below(3_000));
+        steady(&world, 1, rate, cost, 0..lost_at).await;
+        let others = (0..regions).filter(|&other| other != 1);
+        world.cluster.cut.lock().extend(others.flat_map(|other| [(1, other), (other, 1)]));
+
+        let admitted = steady(&world, 0, 5, 1, 0..12_000).await;
+
+        let once_settled = admitted.iter().filter(|&&at| at >= 4_000).count();
+        expect(once_settled >= 38, (regions, algorithm, rate, once_settled))
+    });
 }

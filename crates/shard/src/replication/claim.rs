@@ -305,12 +305,8 @@ impl Guard {
             self.rivals(context.own_region).map(|(region, claim)| (claim.rank, region, claim.need)).collect();
         claimants.push((own.rank(), context.own_region, own.need));
         claimants.sort_unstable();
-        let unreachable =
-            self.other_claims(context.own_region).filter(|(region, _)| self.excluded() >> region & 1 == 1);
         let refill = self.spec.limit.refill_in(REFILL_AHEAD).filter(|_| is_alone).unwrap_or(0);
-        let mut pool = unreachable
-            .fold(self.available(context), |pool, (_, claim)| pool.saturating_sub(claim.units))
-            .saturating_add(refill);
+        let mut pool = self.unclaimed_outside(context).saturating_add(refill);
         let mut base = 0;
         for &(_, region, need) in &claimants {
             if need <= pool {
@@ -318,6 +314,9 @@ impl Guard {
                 base = if region == context.own_region { need } else { base };
             }
         }
+        // A full bucket keeps no refill. If this region were lost, a claim on its whole burst would leave the others nothing.
+        let pool =
+            pool.min(self.spec.limit.cap().saturating_sub(context.leased.saturating_add(base)).max(refill));
         let extra = ((pool - pool / 4) / claimants.len() as u64).min(own.recent.saturating_mul(2));
         let last_units = if is_alone && own.need == 1 { self.regions_on_side() - 1 } else { 0 };
         if base > 0 && is_wanted { (base + extra).max(last_units) } else { last_units }
@@ -325,7 +324,7 @@ impl Guard {
 
     /// The other reachable regions that want tokens.
     fn rivals(&self, own: usize) -> impl Iterator<Item = (usize, &Claim)> {
-        self.other_claims(own).filter(|(region, claim)| claim.need > 0 && self.excluded() >> region & 1 == 0)
+        self.claims_within_side(own).filter(|(_, claim)| claim.need > 0)
     }
 }
 

@@ -7,6 +7,7 @@
 //!
 //! During a partition nothing becomes stable. The k regions that still reach each other then agree on a *side*, and run the
 //! same test among themselves on a second counter, in which each of their units counts R/k times. A side therefore gets k/R of the limit.
+//! A claim from before the partition counts once there, as earlier usage does.
 //!
 //! Invariant: a side only shrinks until everything that it admitted is stable, so two sides never count on the same region.
 
@@ -132,10 +133,10 @@ impl Guard {
     pub(super) fn admissible(&self, context: GuardContext<'_>) -> Admissible {
         let regions_on_side = u128::from(self.regions_on_side());
         let claims: u128 =
-            self.other_claims(context.own_region).map(|(_, claim)| u128::from(claim.units)).sum();
+            self.claims_within_side(context.own_region).map(|(_, claim)| u128::from(claim.units)).sum();
         let unclaimed_units: u128 =
             self.unstable_within_side(context).map(|events| u128::from(events.unclaimed_units)).sum();
-        let free = u128::from(self.available(context))
+        let free = u128::from(self.unclaimed_outside(context))
             .saturating_sub(claims + (regions_on_side - 1) * unclaimed_units);
         let free = u64::try_from(free).unwrap_or(u64::MAX);
         let claimed = self.stable_claim_units(context).min(free);
@@ -151,14 +152,40 @@ impl Guard {
         saturate(parts / u128::from(self.regions())).saturating_sub(context.leased).min(context.left)
     }
 
+    /// The same, less what the excluded regions' claims take from it.
+    pub(super) fn unclaimed_outside(&self, context: GuardContext<'_>) -> u64 {
+        let outside = self.other_claims(context.own_region).filter(|&(region, _)| self.is_excluded(region));
+        let (of_side, of_counter) =
+            outside.fold((self.available(context), context.left), |(of_side, of_counter), (_, claim)| {
+                (of_side.saturating_sub(self.part_of_side(claim)), of_counter.saturating_sub(claim.units))
+            });
+        of_side.min(of_counter)
+    }
+
+    /// What an excluded region's claim takes from this side. Its tokens come equally from all regions of the side that it was made in.
+    fn part_of_side(&self, claim: &Claim) -> u64 {
+        let claimants_side = self.regions().saturating_sub(claim.excluded.count_ones().into()).max(1);
+        let parts = u128::from(claim.units) * u128::from(self.regions_on_side());
+        saturate(parts.div_ceil(claimants_side.into())).min(claim.units)
+    }
+
+    /// The claims of the other regions of this side.
+    pub(super) fn claims_within_side(&self, own_region: usize) -> impl Iterator<Item = (usize, &Claim)> {
+        self.other_claims(own_region).filter(|&(region, _)| !self.is_excluded(region))
+    }
+
     /// The other regions' claims that still count.
-    pub(super) fn other_claims(&self, own_region: usize) -> impl Iterator<Item = (usize, &Claim)> {
+    fn other_claims(&self, own_region: usize) -> impl Iterator<Item = (usize, &Claim)> {
         let counted = self
             .claims
             .iter()
             .enumerate()
             .filter(move |(region, announced)| *region != own_region && !announced.is_written_off);
         counted.map(|(region, announced)| (region, &announced.claim))
+    }
+
+    fn is_excluded(&self, region: usize) -> bool {
+        self.excluded() >> region & 1 == 1
     }
 
     pub(super) fn unstable_within_side(
@@ -179,7 +206,7 @@ impl Guard {
             UnstableEvents { origin, version: event.version, applied_at: at, ..UnstableEvents::default() };
         let (regions_on_side, limit) = (self.regions_on_side(), &self.spec.limit);
         // Usage outside the side counts once, like that from before the partition.
-        let weight = if self.excluded() >> origin & 1 == 1 { regions_on_side } else { self.regions() };
+        let weight = if self.is_excluded(origin) { regions_on_side } else { self.regions() };
         let as_charged = |units: u64, charged_at: Option<Stamp>, side: &Side| {
             if charged_at > Some(side.since) { units.saturating_mul(weight) / regions_on_side } else { units }
         };
@@ -328,22 +355,34 @@ impl Guard {
 
     /// The members of this side that have announced a different side.
     fn dissenters(&self, own_region: usize) -> Regions {
-        let differing = self.claims.iter().enumerate().filter(|(region, announced)| {
-            *region != own_region && announced.claim.excluded != self.excluded()
-        });
-        differing.fold(0, |set, (region, _)| set | 1 << region) & !self.excluded()
+        self.members_announcing(own_region, |excluded| excluded != self.excluded())
+    }
+
+    /// The other members of this side whose announced exclusions pass a test.
+    fn members_announcing(&self, own_region: usize, test: impl Fn(Regions) -> bool) -> Regions {
+        let others = self.claims.iter().enumerate().filter(|&(region, _)| region != own_region);
+        let passing = others.filter(|(_, announced)| test(announced.claim.excluded));
+        passing.fold(0, |set, (region, _)| set | 1 << region) & !self.excluded()
     }
 
     /// The members that have kept an event unstable for too long.
     fn silent(&self, context: GuardContext<'_>) -> Regions {
         let Some(oldest) = self.unstable_within_side(context).next() else { return 0 };
         let since = self.side.as_ref().map_or(Stamp::ZERO, |side| side.since).max(oldest.applied_at);
-        match context.lacking(oldest.origin, oldest.version) & !self.excluded() {
-            // The others need time to notice the partition too.
-            0 if context.at.since(since).0 >= 2 * ACK_TIMEOUT.0 => self.dissenters(context.own_region),
-            lacking if context.at.since(since) >= ACK_TIMEOUT => lacking,
-            _ => 0,
-        }
+        // The others need time to notice the partition too. One that has excluded this region will not agree, because sides only shrink.
+        let dissenters = if self.side.is_none() {
+            0
+        } else if context.at.since(since).0 >= 2 * ACK_TIMEOUT.0 {
+            self.dissenters(context.own_region)
+        } else {
+            self.members_announcing(context.own_region, |excluded| excluded >> context.own_region & 1 == 1)
+        };
+        let overdue = self
+            .unstable_events
+            .iter()
+            .take_while(|events| context.at.since(events.applied_at) >= ACK_TIMEOUT);
+        let lacking = overdue.fold(0, |set, events| set | context.lacking(events.origin, events.version));
+        (lacking & !self.excluded()) | dissenters
     }
 
     fn exclude<'a>(
@@ -394,10 +433,10 @@ impl Guard {
     /// Counts the expired claims of unreachable regions as spent, so that they refill.
     fn write_off_claims(&mut self, at: Stamp) {
         for region in 0..self.claims.len() {
-            let (is_excluded, announced) = (self.excluded() >> region & 1 == 1, &mut self.claims[region]);
-            if is_excluded && !announced.is_written_off && announced.until <= at {
-                announced.is_written_off = true;
-                let charge = Charge::new(announced.claim.units, 0, at);
+            let announced = self.claims[region];
+            if self.is_excluded(region) && !announced.is_written_off && announced.until <= at {
+                self.claims[region].is_written_off = true;
+                let charge = Charge::new(self.part_of_side(&announced.claim), 0, at);
                 self.charge_side(charge, self.regions(), at, at);
             }
         }
