@@ -153,9 +153,10 @@ impl From<&Answer> for RateLimitResponse {
             Verdict::Allowed => Code::Ok,
             Verdict::OverLimit | Verdict::Unavailable => Code::OverLimit,
         };
+        let refusal = status::Refusal::of(answer);
         let mut response = Self {
             overall_code: overall.into(),
-            statuses: answer.descriptors.iter().map(status::of).collect(),
+            statuses: answer.descriptors.iter().map(|one| status::of(one, refusal)).collect(),
             ..Self::default()
         };
         let mut add = |key: &str, value| {

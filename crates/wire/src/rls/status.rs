@@ -1,18 +1,38 @@
 //! One descriptor's status: its most restrictive limit, the remaining tokens and the reset time.
 
 use leasehold_limit::RetryAfter;
-use leasehold_limit::check::{DescriptorAnswer, RuleAnswer};
+use leasehold_limit::check::{Answer, DescriptorAnswer, RuleAnswer};
 use leasehold_model::Nanos;
 
 use super::unit::unit_of_rule;
 use crate::duration::to_proto_secs;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::{Code, DescriptorStatus, RateLimit};
 
+/// A refused call's retry time, and the tokens that its most restrictive limit has left.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Refusal {
+    retry_after: Nanos,
+    remaining: u64,
+}
+
+impl Refusal {
+    pub(super) fn of(answer: &Answer) -> Option<Self> {
+        let RetryAfter::In(retry_after) = answer.retry_after()? else { return None };
+        Some(Self { retry_after, remaining: answer.binding()?.remaining() })
+    }
+
+    /// Envoy's headers show the status with the fewest tokens, even if that is OK. Its reset must not follow the retry time.
+    fn shorten(self, reset: Nanos, limit: &RuleAnswer) -> Nanos {
+        let may_be_shown = limit.remaining() <= self.remaining && limit.rule.ratelimit().is_none();
+        if may_be_shown { reset.min(self.retry_after) } else { reset }
+    }
+}
+
 /// The status of one descriptor. Shadow rules are omitted, because they must not affect clients.
 ///
 /// A descriptor is OK without a limit if no enforced rule matches it, or if its counters are unavailable and fail open. A
 /// denial without a counter has no limit either, or Envoy would show 0 as remaining.
-pub(super) fn of(answer: &DescriptorAnswer) -> DescriptorStatus {
+pub(super) fn of(answer: &DescriptorAnswer, refusal: Option<Refusal>) -> DescriptorStatus {
     // The binding limit is the most restrictive one.
     let Some(binding) = answer.binding() else {
         return DescriptorStatus { code: Code::Ok.into(), ..DescriptorStatus::default() };
@@ -22,7 +42,9 @@ pub(super) fn of(answer: &DescriptorAnswer) -> DescriptorStatus {
         code: code.into(),
         current_limit: binding.decision().map(|_| rate_limit(binding)),
         limit_remaining: u32::try_from(binding.remaining()).unwrap_or(u32::MAX),
-        duration_until_reset: until_reset(binding).map(to_proto_secs),
+        duration_until_reset: until_reset(binding)
+            .map(|time| refusal.map_or(time, |refusal| refusal.shorten(time, binding)))
+            .map(to_proto_secs),
         quota: None,
     }
 }

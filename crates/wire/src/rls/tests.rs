@@ -258,3 +258,17 @@ fn an_unavailable_limit_of_a_ratelimit_file_fails_the_call_unless_it_is_in_shado
         assert_eq!(response.map(|response| response.overall_code()), shadow.then_some(Code::Ok));
     }
 }
+
+#[test]
+fn a_status_that_envoy_may_show_in_a_refusal_resets_by_the_retry_time() {
+    let Outcome::Decided(empty) = denied(RetryAfter::In(Nanos::from_secs(7))) else { panic!("undecided") };
+    let too_costly = Outcome::Decided(leasehold_limit::Decision { remaining: 4, ..empty });
+    let outcomes = [allowed_with_remaining(4), too_costly, allowed_with_remaining(5)];
+
+    let response =
+        RateLimitResponse::from(&answer(outcomes.map(|one| vec![rule_answer(rule("a"), one)]).into()));
+
+    let resets: Vec<_> =
+        response.statuses.iter().map(|one| one.duration_until_reset.unwrap().seconds).collect();
+    assert_eq!(resets, [7, 7, 42]);
+}
