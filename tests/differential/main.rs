@@ -2,6 +2,7 @@
 //! and compares their answers with a standalone node's. Raft and the network are modelled as delays.
 
 mod batches;
+mod beside_usage;
 mod blocks;
 mod bursts;
 mod busy;

@@ -1,5 +1,6 @@
 //! A request's plan: its demands on counters, and their outcomes, from which the answer is built. It does no I/O.
 
+mod beside_usage;
 mod build;
 mod caller_limits;
 mod fallback;
@@ -21,6 +22,7 @@ use leasehold_model::{Nanos, RequestId, RulesVersion};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, refusal_id};
 use smallvec::SmallVec;
 
+use self::beside_usage::Effect;
 use self::same_counter::SharedDemand;
 use crate::batch_order::CounterUse;
 use crate::best_effort::BestEffortDemand;
@@ -116,6 +118,7 @@ struct AnswerPosition {
     cost: u64,
     /// In a reservation, the number that derives the hold's key from the counter's.
     hold: Option<NonZeroU64>,
+    effect: Effect,
 }
 
 impl AnswerPosition {
@@ -428,6 +431,7 @@ impl Plan {
     }
 
     pub(crate) fn into_answer(mut self) -> Answer {
+        self.show_what_stays_charged();
         self.answer_shared_demands();
         let degraded = self.answers().any(|(_, answer)| answer.degraded());
         for (position, blocked) in mem::take(&mut self.blocked) {

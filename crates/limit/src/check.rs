@@ -205,6 +205,17 @@ impl RuleAnswer {
         }
     }
 
+    /// If a refused request stays charged here, as reported usage does: how long that keeps out its retry.
+    fn wait_after_charge(&self) -> Option<RetryAfter> {
+        let decision = self.decision().filter(|decision| decision.granted > 0 && !self.rule.shadow)?;
+        let wait = if self.rule.ratelimit().is_some() && decision.remaining < decision.granted {
+            decision.reset_after
+        } else {
+            decision.next_unit_after
+        };
+        Some(if wait == Nanos::MAX { RetryAfter::Never } else { RetryAfter::In(wait) })
+    }
+
     /// Units left; 0 where no counter answered.
     #[must_use]
     pub fn remaining(&self) -> u64 {
@@ -265,7 +276,7 @@ impl Answer {
     }
 
     /// When every violated limit would admit: the longest of their waits, or never if one of them never will. Of the rules in
-    /// quota mode, the shortest wait counts.
+    /// quota mode, the shortest wait counts. So does a limit that the request has used up although it was refused.
     ///
     /// `None` exactly when the request is allowed.
     #[must_use]
@@ -278,9 +289,10 @@ impl Answer {
                 .filter(move |answer| answer.rule.quota_mode() == quota_mode)
                 .filter_map(RuleAnswer::retry_after)
         };
-        let longest = waits(false).max().max(waits(true).min());
         // A denial always has a retry time, even if none of its limits gives one.
-        Some(longest.unwrap_or(RetryAfter::In(RETRY_UNDECIDED)))
+        let longest = waits(false).max().max(waits(true).min()).unwrap_or(RetryAfter::In(RETRY_UNDECIDED));
+        let required = self.matched().filter(|answer| !answer.rule.quota_mode());
+        Some(required.filter_map(RuleAnswer::wait_after_charge).fold(longest, RetryAfter::max))
     }
 
     /// The most restrictive limit of all descriptors: see [`DescriptorAnswer::binding`].

@@ -50,7 +50,7 @@ pub use refill::RefillLease;
 // them, and `Encoded` is their state or a message as plain values.
 pub use replication::{
     Encoded, Exchange, Frame, Replication, Streams, Topology, hold_key, hold_number, is_pending,
-    pending_retry,
+    may_pass_after_wait, pending_retry,
 };
 pub use replies::CachedReply;
 pub use request_ids::{REFUND_SALT, REPORT_SALT, ROUTED_REFUND_SALT, refusal_id};

@@ -43,7 +43,7 @@ pub use self::reservation::{hold_key, hold_number};
 use self::reset::Resets;
 pub use self::streams::Streams;
 use self::strict::PENDING_RETRY;
-pub use self::strict::{is_pending, pending_retry};
+pub use self::strict::{is_pending, may_pass_after_wait, pending_retry};
 pub(crate) use self::strict::{pending, units_that_must_fit};
 use crate::covered_limits::CoveredLimits;
 use crate::{Bounds, Shard};

@@ -92,6 +92,9 @@ impl<A: Authority, H: Host> Engine<A, H> {
                         .await
                     }
                 };
+                if status == Ok(PlanStatus::Done) && down.is_empty() && plan.should_repeat_checks() {
+                    box_in_place(|| self.repeat_checks(&planner, &mut plan, timing.deadline)).await;
+                }
                 let was_asked =
                     status == Ok(PlanStatus::Done) && !timing.deadline.left(timing.started).is_zero();
                 let answer = self.conclude(&planner, plan, status, timing)?;
@@ -266,6 +269,20 @@ impl<A: Authority, H: Host> Engine<A, H> {
             box_in_place(|| self.decide_beside_best_effort(planner, plan, deadline)).await
         } else {
             self.decide_within_key_limit(plan, || planner.plan(), planner, deadline).await
+        }
+    }
+
+    /// Asks again without the request's usage, and so waits for the tokens. The refusal stands if the owners are late, and under a
+    /// request id, where it is recorded.
+    async fn repeat_checks(&self, planner: &Planner<'_>, plan: &mut Plan, deadline: Deadline) {
+        if planner.request.request_id.is_none()
+            && !plan.has_holds()
+            && let Ok(mut checks) = (Planner { fails_closed: true, ..*planner }).plan()
+        {
+            checks.drop_usage();
+            if self.decide_plan(&mut checks, None, deadline).await == Ok(PlanStatus::Done) {
+                plan.adopt_checks(&checks);
+            }
         }
     }
 

@@ -14,7 +14,7 @@ use leasehold_limit::{
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 use leasehold_shard::{Demand, LimitSpec, hold_number};
 
-use super::{AnswerPosition, CallerLimits, InlineVec, KEEP_STORED_LIMIT, Plan};
+use super::{AnswerPosition, CallerLimits, Effect, InlineVec, KEEP_STORED_LIMIT, Plan};
 use crate::best_effort::BestEffortDemand;
 use crate::region::{CopyChoice, copy_or_share, id_needs_home_region, key_in_rule_scope};
 use crate::shaping::WaitBound;
@@ -126,7 +126,13 @@ impl Planner<'_> {
                 let cost = if is_concurrency { hold.is_some().into() } else { sent.cost };
                 // A dry run could not undo a debt, and the verdict is the same.
                 let cost = if plan.is_dry_run() && matched.rule.post_paid() { cost.min(1) } else { cost };
-                let position = AnswerPosition { descriptor, match_index: answers.len(), cost, hold };
+                let position = AnswerPosition {
+                    descriptor,
+                    match_index: answers.len(),
+                    cost,
+                    hold,
+                    effect: Effect::Check,
+                };
                 let copy_choice = if is_concurrency && position.is_peek() && !goes_home {
                     CopyChoice::Local
                 } else {
@@ -252,6 +258,7 @@ impl Planner<'_> {
         let limit = plan.limit(matched, limit, lease, version, since);
         // Hits count even beyond the limit, which a dry run could not undo. It peeks, and compares afterwards.
         let cost = if plan.is_dry_run() && operation == Operation::Count { 0 } else { position.cost };
+        position.effect = Effect::of(operation, cost);
         let demand = Demand { key, limit, ask: TokenRequest::exactly(cost), shadow };
         if let Some(outcome) = self.join_earlier_demand(plan, matched, &demand, position) {
             return Ok(outcome);

@@ -7,13 +7,13 @@ use std::cmp::Reverse;
 use std::mem;
 
 use leasehold_limit::check::{Outcome, RuleAnswer};
-use leasehold_limit::rules::Matched;
+use leasehold_limit::rules::{Matched, Rule};
 use leasehold_limit::{Decision, TokenRequest};
 use leasehold_model::Nanos;
 use leasehold_shard::{Demand, LimitSpec};
 
 use super::build::overdraft_max;
-use super::{AnswerPosition, Plan, Planner};
+use super::{AnswerPosition, Effect, Plan, Planner};
 use crate::Hits;
 
 /// The outcome of a match that will take its own from a later or earlier one.
@@ -24,6 +24,7 @@ const NO_DEMAND: Outcome = Outcome::Decided(Decision::NOT_EVALUATED);
 pub(super) struct SharedDemand {
     /// The last match that added to its cost, which gets the outcome.
     last: AnswerPosition,
+    cost: u64,
     others: Vec<Part>,
 }
 
@@ -69,8 +70,9 @@ impl Planner<'_> {
             return Some(NO_DEMAND);
         }
         let total = earlier.ask.max.saturating_add(position.cost);
-        let overdraws_too_far = |spec: &LimitSpec| rule.post_paid() && total > overdraft_max(&spec.limit);
-        if !is_conditional
+        let overdraws_too_far =
+            |spec: &LimitSpec| position.may_overdraw(rule) && total > overdraft_max(&spec.limit);
+        if !(is_conditional || previous.effect == Effect::Usage)
             || previous.is_peek()
             || earlier.limit != demand.limit
             || demand.spec(&plan.limits).is_some_and(overdraws_too_far)
@@ -79,7 +81,7 @@ impl Planner<'_> {
         }
         let shared = plan.share(last);
         shared.others.push(Part { position: previous, total: earlier.ask.max });
-        shared.last = position;
+        (shared.last, shared.cost) = (position, total);
         (plan.demands[last].ask, plan.answer_positions[last]) = (TokenRequest::exactly(total), position);
         plan.answer_at_mut(previous).outcome = NO_DEMAND;
         for (at, local) in plan.best_effort_demands.iter_mut().filter(|(at, _)| *at == previous) {
@@ -114,7 +116,7 @@ impl Plan {
 
     /// Gives the other matches of each shared demand their outcomes.
     pub(super) fn answer_shared_demands(&mut self) {
-        for SharedDemand { last, others } in mem::take(&mut self.shared) {
+        for SharedDemand { last, others, .. } in mem::take(&mut self.shared) {
             for part in others {
                 *self.answer_at_mut(part.position) = part.answer(self.answer_at(last).clone());
             }
@@ -130,6 +132,11 @@ impl Plan {
         own.map_or(0, |part| self.demands[index].ask.max.saturating_sub(part.total))
     }
 
+    /// The cost of the demand whose outcome goes to `last`.
+    pub(super) fn cost_with(&self, last: AnswerPosition) -> u64 {
+        self.shared.iter().find(|shared| shared.last == last).map_or(last.cost, |shared| shared.cost)
+    }
+
     fn parts(&self, index: usize) -> impl Iterator<Item = Part> {
         let last = Part { position: self.answer_positions[index], total: self.demands[index].ask.max };
         self.other_parts(last.position).iter().copied().chain([last])
@@ -143,10 +150,16 @@ impl Plan {
     fn share(&mut self, index: usize) -> &mut SharedDemand {
         let last = self.answer_positions[index];
         let at = self.shared.iter().position(|shared| shared.last == last).unwrap_or_else(|| {
-            self.shared.push(SharedDemand { last, others: Vec::new() });
+            self.shared.push(SharedDemand { last, cost: last.cost, others: Vec::new() });
             self.shared.len() - 1
         });
         &mut self.shared[at]
+    }
+}
+
+impl AnswerPosition {
+    fn may_overdraw(self, rule: &Rule) -> bool {
+        rule.post_paid() || self.effect == Effect::Usage
     }
 }
 
@@ -155,7 +168,7 @@ impl Part {
     fn answer(self, mut whole: RuleAnswer) -> RuleAnswer {
         if let Outcome::Decided(decision) = &mut whole.outcome {
             // A debt does not say what was left before it.
-            if decision.remaining > 0 || !whole.rule.post_paid() {
+            if decision.remaining > 0 || !self.position.may_overdraw(&whole.rule) {
                 let later_costs = decision.granted.saturating_sub(self.total);
                 decision.remaining = decision.remaining.saturating_add(later_costs);
             }

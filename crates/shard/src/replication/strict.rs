@@ -29,6 +29,12 @@ pub fn pending_retry(retry: RetryAfter) -> RetryAfter {
     if retry == leasehold_lease::recall::PROVISIONAL { PENDING_RETRY } else { retry }
 }
 
+/// Whether a denial has the retry time of one that a recall or a claim may overturn.
+#[must_use]
+pub fn may_pass_after_wait(decision: &Decision) -> bool {
+    decision.retry_after.map(pending_retry) == Some(PENDING_RETRY)
+}
+
 /// How many of the `units` of an operation have to fit the limit.
 /// A post-paid check may overdraw it, and needs at most `post_paid_max`.
 pub(crate) fn units_that_must_fit(operation: Operation, units: u64, post_paid_max: u64) -> u64 {
