@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_decide::{Decider as _, Settlement};
+use leasehold_decide::{Decider as _, Settlement, Usage};
 use tokio::time::Instant;
 
 use crate::world::{Call, World, pause, rules};
@@ -90,12 +90,94 @@ fn the_claim_of_a_lost_region_leaves_the_others_a_part_of_the_rate() {
         let world = World::new(regions, rng.below(u64::MAX), &text);
         let ((rate, cost), lost_at) = (rng.pick(&[(30, 2), (60, 1), (100, 1)]), 2_000 + rng.below(3_000));
         steady(&world, 1, rate, cost, 0..lost_at).await;
-        let others = (0..regions).filter(|&other| other != 1);
-        world.cluster.cut.lock().extend(others.flat_map(|other| [(1, other), (other, 1)]));
+        isolate(&world, 1, regions);
 
         let admitted = steady(&world, 0, 5, 1, 0..12_000).await;
 
         let once_settled = admitted.iter().filter(|&&at| at >= 4_000).count();
         expect(once_settled >= 38, (regions, algorithm, rate, once_settled))
     });
+}
+
+fn isolate(world: &World, region: usize, regions: usize) {
+    let others = (0..regions).filter(|&other| other != region);
+    world.cluster.cut.lock().extend(others.flat_map(|other| [(region, other), (other, region)]));
+}
+
+#[test]
+fn usage_that_a_partition_has_delayed_starts_no_lockout() {
+    simulate(async {
+        let world =
+            World::new(3, 1, &rules(&["limit: 60/min, burst: 6, block_for: 15m, on_unavailable: deny"]));
+        let check = Call::check("a", 1);
+        pause(2_000).await;
+        isolate(&world, 1, 3);
+        for _ in 0..16 {
+            assert!(world.send(0, &check).await.is_allowed());
+            pause(2_500).await;
+        }
+        world.cluster.cut.lock().clear();
+
+        let mut refused = 0;
+        for _ in 0..8 {
+            pause(500).await;
+            refused += u64::from(!world.send(1, &check).await.is_allowed());
+        }
+
+        assert!(refused > 0, "the delayed usage has emptied the bucket");
+        pause(10_000).await;
+        assert!(world.send(1, &check).await.is_allowed());
+        for _ in 0..8 {
+            world.send(1, &check).await;
+        }
+        assert!(check.used(&world.processes[1]).await[0].2, "a real excess locks the key out again");
+    });
+}
+
+#[test]
+fn reports_that_a_partition_has_delayed_leave_only_the_debt_that_their_region_has() {
+    // The burst, and the reports of the last two seconds.
+    for (last_cost, used) in [(4, 1..=42), (500, 470..=542)] {
+        simulate(async {
+            let rule = "limit: 600/min, burst: 30, post_paid: true, on_unavailable: deny";
+            let world = World::new(3, 1, &rules(&[rule]));
+            pause(2_000).await;
+            isolate(&world, 1, 3);
+            for cost in [4; 40].into_iter().chain([last_cost]) {
+                pause(800).await;
+                world.send(0, &Call::check("a", cost).recording(Usage::Report)).await;
+            }
+            world.cluster.cut.lock().clear();
+
+            let mut most = 0;
+            for _ in 0..30 {
+                pause(100).await;
+                most = most.max(Call::check("a", 0).used(&world.processes[1]).await[0].0);
+            }
+
+            assert!(used.contains(&most), "{most} after {last_cost}");
+        });
+    }
+}
+
+#[test]
+fn a_periodic_caller_keeps_its_part_while_a_region_is_away() {
+    let mut all = String::new();
+    for (rule, cost) in [("limit: 120/min, burst: 3", 1), ("limit: 600/min, burst: 30", 8)] {
+        for period in [1_900, 2_100, 2_300, 2_600, 3_000, 4_100, 4_400, 6_200] {
+            simulate(async {
+                let world = World::new(3, 1, &rules(&[&format!("{rule}, on_unavailable: deny")]));
+                pause(2_000).await;
+                isolate(&world, 1, 3);
+                let check = async |nth: u64| {
+                    pause(nth * period).await;
+                    let is_allowed = world.send(0, &Call::check("a", cost)).await.is_allowed();
+                    if is_allowed { '.' } else { 'X' }
+                };
+                let answers: String = join_all((0..20).map(check)).await.into_iter().collect();
+                all += &format!("\n{cost} {period} {answers}");
+            });
+        }
+    }
+    assert!(!all.contains('X'), "{all}");
 }

@@ -49,6 +49,7 @@ impl Evaluator<'_> {
             || is_outdated
             || !(is_last_report || matches!(decision.retry_after, Some(RetryAfter::In(_))))
             || is_overcounted(&self.spec(self.touched[i].limit_ref).limit, self.touched[i].carried, self.at)
+            || self.shard.has_delayed_usage(demand.key, self.at)
         {
             return decision;
         }

@@ -104,7 +104,7 @@ pub(super) struct Charge {
     pub(super) unclaimed_units: u64,
     /// The earliest time at which any of them may have been spent.
     pub(super) since: Stamp,
-    /// Unless the limit is strict, how long after the event the sender's bucket would be full again.
+    /// How long after the event the sender's bucket would be full again.
     pub(super) refilled_after: Nanos,
 }
 

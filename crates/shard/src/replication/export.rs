@@ -238,9 +238,8 @@ impl Shard {
         if !self.is_exported(key, spec) {
             return;
         }
-        // Under a bucket that is not strict, the peers also learn when this copy will be full again.
+        // Under a bucket, the peers also learn when this copy will be full again.
         if let Change::Charge { charge } = &mut change
-            && !spec.limit.is_strict()
             && spec.limit.refill_in(Nanos::ZERO).is_some()
             && let Some(counter) = self.table.get(key)
         {

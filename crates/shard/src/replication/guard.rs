@@ -20,12 +20,14 @@ use leasehold_model::{Nanos, Stamp};
 use super::claim::{Claim, OwnClaim, usable_until};
 use super::codec::codec;
 use super::event::{Change, Charge, Event};
-use super::import::record_peer_charge;
+use super::import::{is_delayed, record_peer_charge};
 use super::link::Link;
 use crate::LimitSpec;
 
 /// Regions that have not acknowledged an event after this long are left out of its counter's side. It outlasts an election.
 const ACK_TIMEOUT: Nanos = Nanos::from_secs(2);
+/// The time in which the members of a side notice a partition too, and announce the same side.
+const AGREEMENT_TIMEOUT: Nanos = Nanos(2 * ACK_TIMEOUT.0);
 
 /// A set of regions, one bit each.
 pub(super) type Regions = u64;
@@ -41,6 +43,8 @@ pub(super) struct Guard {
     /// Oldest first.
     pub(super) unstable_events: Vec<UnstableEvents>,
     side: Option<Side>,
+    /// Until when a bucket may hold delayed usage that a single node would have refilled. It then starts no lockout.
+    pub(super) overcounted_until: Stamp,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -80,7 +84,7 @@ struct Side {
     versions: Vec<u64>,
 }
 
-codec!(Guard { spec, claims, own_claim, unstable_events, side });
+codec!(Guard { spec, claims, own_claim, unstable_events, side, overcounted_until });
 codec!(AnnouncedClaim { claim, until, is_written_off });
 codec!(UnstableEvents {
     origin,
@@ -114,6 +118,15 @@ pub(super) struct Admissible {
     pub(super) claimed: u64,
 }
 
+impl Side {
+    /// The remainder, until a whole unit in its place would have stopped counting.
+    fn remainder_at(&self, limit: &Limit, at: Stamp) -> u64 {
+        let from = limit.fresh_at(&self.counter).max(self.since);
+        let lasts = || limit.decide(&limit.fresh(), from, TokenRequest::exactly(1)).reset_after;
+        if self.remainder > 0 && from < at && from.after(lasts()) <= at { 0 } else { self.remainder }
+    }
+}
+
 impl GuardContext<'_> {
     /// The other regions that are not known to have applied a version.
     fn lacking(&self, origin: usize, version: u64) -> Regions {
@@ -127,7 +140,14 @@ impl GuardContext<'_> {
 impl Guard {
     pub(super) fn new(spec: Arc<LimitSpec>, regions: usize) -> Self {
         let claims = vec![AnnouncedClaim::default(); regions];
-        Self { spec, claims, own_claim: OwnClaim::default(), unstable_events: Vec::new(), side: None }
+        Self {
+            spec,
+            claims,
+            own_claim: OwnClaim::default(),
+            unstable_events: Vec::new(),
+            side: None,
+            overcounted_until: Stamp::ZERO,
+        }
     }
 
     pub(super) fn admissible(&self, context: GuardContext<'_>) -> Admissible {
@@ -147,8 +167,8 @@ impl Guard {
     pub(super) fn available(&self, context: GuardContext<'_>) -> u64 {
         let Some(side) = &self.side else { return context.left };
         let left = self.spec.limit.decide(&side.counter, context.at, TokenRequest::PEEK).remaining;
-        let parts =
-            (u128::from(left) * u128::from(self.regions_on_side())).saturating_sub(side.remainder.into());
+        let remainder = side.remainder_at(&self.spec.limit, context.at);
+        let parts = (u128::from(left) * u128::from(self.regions_on_side())).saturating_sub(remainder.into());
         saturate(parts / u128::from(self.regions())).saturating_sub(context.leased).min(context.left)
     }
 
@@ -218,6 +238,9 @@ impl Guard {
         match (&event.change, &mut self.side) {
             (Change::Charge { charge }, _) => {
                 (noted.units, noted.unclaimed_units) = (charge.units, charge.unclaimed_units);
+                if origin != own_region && is_delayed(limit, *charge, at) {
+                    self.overcounted_until = at.after(limit.refill_time(limit.cap()));
+                }
                 self.charge_side(*charge, weight, event.at, at);
             }
             (&Change::Claim { claim, claim_increase, .. }, _) => {
@@ -300,6 +323,9 @@ impl Guard {
             self.own_claim.confirm(events.until);
         }
         self.write_off_claims(context.at);
+        if self.overcounted_until <= context.at {
+            self.overcounted_until = Stamp::ZERO;
+        }
         if self.is_partition_over(context) {
             self.rejoin();
         } else if self.has_side_fully_refilled(context) {
@@ -334,6 +360,7 @@ impl Guard {
     /// Whether it equals a new guard.
     pub(super) fn is_empty(&self) -> bool {
         self.side.is_none()
+            && self.overcounted_until == Stamp::ZERO
             && self.unstable_events.is_empty()
             && self.claims.iter().all(|announced| announced.claim == Claim::default())
     }
@@ -369,10 +396,10 @@ impl Guard {
     fn silent(&self, context: GuardContext<'_>) -> Regions {
         let Some(oldest) = self.unstable_within_side(context).next() else { return 0 };
         let since = self.side.as_ref().map_or(Stamp::ZERO, |side| side.since).max(oldest.applied_at);
-        // The others need time to notice the partition too. One that has excluded this region will not agree, because sides only shrink.
+        // One that has excluded this region will not agree, because sides only shrink.
         let dissenters = if self.side.is_none() {
             0
-        } else if context.at.since(since).0 >= 2 * ACK_TIMEOUT.0 {
+        } else if context.at.since(since) >= AGREEMENT_TIMEOUT {
             self.dissenters(context.own_region)
         } else {
             self.members_announcing(context.own_region, |excluded| excluded >> context.own_region & 1 == 1)
@@ -408,7 +435,7 @@ impl Guard {
         // Unstable units have counted R/before times, and now count R/after times.
         let after = self.regions() - u64::from(excluded.count_ones());
         let parts = (unclaimed_units * u128::from(self.regions() * (before - after))
-            + u128::from(side.remainder) * u128::from(after))
+            + u128::from(side.remainder_at(limit, at)) * u128::from(after))
         .div_ceil(before.into());
         limit.record_past(&mut side.counter, at, saturate(parts / u128::from(after)), at, 0);
         self.side =
@@ -423,9 +450,12 @@ impl Guard {
         self.claims.iter_mut().for_each(|announced| announced.is_written_off = false);
     }
 
-    /// Whether nothing that the side admitted or claimed counts any longer.
+    /// Whether nothing that the side admitted or claimed counts any longer, and its members have had time to agree on it.
     fn has_side_fully_refilled(&self, context: GuardContext<'_>) -> bool {
-        self.side.as_ref().is_some_and(|side| self.spec.limit.fresh_at(&side.counter) <= context.at)
+        let is_over = |side: &Side| {
+            self.spec.limit.fresh_at(&side.counter).max(side.since.after(AGREEMENT_TIMEOUT)) <= context.at
+        };
+        self.side.as_ref().is_some_and(is_over)
             && self.unstable_events.is_empty()
             && self.claims.iter().all(|announced| announced.is_written_off || announced.claim.units == 0)
     }
@@ -446,7 +476,8 @@ impl Guard {
     fn charge_side(&mut self, charge: Charge, weight: u64, charged_at: Stamp, at: Stamp) {
         let (weight, regions_on_side) = (u128::from(weight), u128::from(self.regions_on_side()));
         if let Some(side) = &mut self.side {
-            let parts = u128::from(charge.units) * weight + u128::from(side.remainder);
+            let parts =
+                u128::from(charge.units) * weight + u128::from(side.remainder_at(&self.spec.limit, at));
             side.remainder = saturate(parts % regions_on_side);
             // Checked units had to fit the limit, whereas reported usage may become debt.
             let (units, had_to_fit) = (

@@ -115,6 +115,7 @@ impl Shard {
                 let item = RefundItem { key, cost: charge.units, charged_at: event.at };
                 let excess = self.store_reversibly(item, spec, at, |shard| {
                     shard.change_counter(key, spec, at, |limit, state, out| {
+                        let charge = without_repaid_debt(limit, charge, event.at, at);
                         record_peer_charge(limit, state, out, (charge, event.at), at)
                     })
                 });
@@ -246,6 +247,23 @@ fn mirror_empty_bucket(limit: &Limit, state: &mut State, charge: Charge, delay: 
         *state = limit.fresh();
         limit.charge(state, full_at.before(fill_time), limit.cap());
     }
+}
+
+/// Whether a fault has delayed this charge of a strict bucket, which counts it from its arrival.
+pub(super) fn is_delayed(limit: &Limit, charge: Charge, at: Stamp) -> bool {
+    limit.is_strict()
+        && limit.refill_in(Nanos::ZERO).is_some()
+        && !charge.undoes_credit()
+        && at.since(charge.since) > DELAYED
+}
+
+/// Treats delayed reports that their sender's bucket has refilled like checks, which make no debt.
+fn without_repaid_debt(limit: &Limit, charge: Charge, charged_at: Stamp, at: Stamp) -> Charge {
+    if !is_delayed(limit, charge, at) {
+        return charge;
+    }
+    let at_sender = limit.refill_in(charged_at.after(charge.refilled_after).since(at)).unwrap_or(u64::MAX);
+    Charge { had_to_fit: charge.units.saturating_sub(at_sender).max(charge.had_to_fit), ..charge }
 }
 
 /// Records a peer's charge, and returns how many of the units that had to fit did not.

@@ -76,6 +76,11 @@ impl Shard {
         (self.admissible(key, spec, context).total, peek)
     }
 
+    /// Whether a strict bucket may still hold usage that arrived late, and that a single node would have refilled.
+    pub(crate) fn has_delayed_usage(&self, key: Key, at: Stamp) -> bool {
+        self.replication.guards.get(&key).is_some_and(|guard| at < guard.overcounted_until)
+    }
+
     /// A lease request, reduced to what a strict counter may give.
     pub(crate) fn restrict_strict_lease<'a>(
         &self,
