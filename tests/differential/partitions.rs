@@ -73,9 +73,9 @@ async fn steady(world: &World, process: usize, rate: u64, cost: u64, ms: Range<u
         pause(at).await;
         let call = Call { timeout: Some(Duration::from_millis(500)), ..Call::check("a", cost) };
         let is_allowed = world.send(process, &call).await.is_allowed();
-        is_allowed.then(|| u64::try_from(started.elapsed().as_millis()).unwrap())
+        is_allowed.then(|| u64::try_from(started.elapsed().as_millis()).expect("seconds"))
     };
-    join_all(ms.step_by(usize::try_from(1_000 / rate).unwrap()).map(check))
+    join_all(ms.step_by(usize::try_from(1_000 / rate).expect("a short pause")).map(check))
         .await
         .into_iter()
         .flatten()
@@ -180,4 +180,23 @@ fn a_periodic_caller_keeps_its_part_while_a_region_is_away() {
         }
     }
     assert!(!all.contains('X'), "{all}");
+}
+
+#[test]
+fn a_claim_from_before_a_partition_is_taken_equally_from_all_regions() {
+    for algorithm in ALGORITHMS {
+        simulate(async {
+            let (world, large) = (strict(algorithm), Call::check("a", 600).hurried());
+            pause(2_000).await;
+            assert!(!world.send(1, &large).await.is_allowed(), "it leaves a claim for its retry");
+            pause(3_000).await;
+            isolate(&world, 1, 3);
+
+            let others = spend(&world, 0, 40).await + spend(&world, 2, 10).await;
+
+            assert!(world.send(1, &large).await.is_allowed(), "{algorithm}");
+            let claimant = 600 + spend(&world, 1, 20).await;
+            assert!(others >= 180 && others + claimant <= 900, "{algorithm}: {others} and {claimant}");
+        });
+    }
 }
