@@ -200,3 +200,26 @@ fn a_claim_from_before_a_partition_is_taken_equally_from_all_regions() {
         });
     }
 }
+
+#[test]
+fn a_claim_that_only_one_side_knows_is_taken_from_that_side() {
+    for breaks_at in (1_700..2_300).step_by(50) {
+        simulate(async {
+            let (world, large) = (strict("fixed_window"), Call::check("a", 600).hurried());
+            pause(2_000).await;
+            isolate(&world, 2, 3);
+            world.send(0, &large).await;
+            pause(breaks_at).await;
+            world.cluster.cut.lock().insert((0, 1));
+
+            let mut total = 0;
+            for _ in 0..10 {
+                pause(200).await;
+                total += 600 * u64::from(world.send(0, &large).await.is_allowed());
+            }
+            let small = tokio::join!(spend(&world, 0, 40), spend(&world, 1, 40), spend(&world, 2, 40));
+
+            assert!(total + small.0 + small.1 + small.2 <= 900, "{total} and {small:?} at {breaks_at} ms");
+        });
+    }
+}

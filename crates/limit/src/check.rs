@@ -207,7 +207,9 @@ impl RuleAnswer {
 
     /// If a refused request stays charged here, as reported usage does: how long that keeps out its retry.
     fn wait_after_charge(&self) -> Option<RetryAfter> {
-        let decision = self.decision().filter(|decision| decision.granted > 0 && !self.rule.shadow)?;
+        // A lease only estimates what is left.
+        let is_known = !self.rule.shadow && self.source != Source::Lease;
+        let decision = self.decision().filter(|decision| decision.granted > 0 && is_known)?;
         let wait = if self.rule.ratelimit().is_some() && decision.remaining < decision.granted {
             decision.reset_after
         } else {

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use leasehold_limit::check::Outcome;
+use leasehold_limit::check::{Outcome, RuleAnswer, Source};
 use leasehold_limit::{Decision, Operation};
 use leasehold_shard::may_pass_after_wait;
 
@@ -77,7 +77,10 @@ impl Plan {
                 Effect::Refund if !self.is_admitted() => 0,
                 Effect::Refund | Effect::Check => continue,
             };
-            if let Outcome::Decided(decision) = &mut self.answer_at_mut(position).outcome
+            // A fallback shows its own grants, and may only have been peeked at.
+            if let RuleAnswer { outcome: Outcome::Decided(decision), source, .. } =
+                self.answer_at_mut(position)
+                && *source != Source::Fallback
                 && decision.allowed
                 && *decision != Decision::NOT_EVALUATED
             {

@@ -82,6 +82,8 @@ struct Side {
     remainder: u64,
     /// For each region, the newest version that is stable only within the side.
     versions: Vec<u64>,
+    /// For each excluded region, the size of the side when it was last a member.
+    last_sizes: Vec<u64>,
 }
 
 codec!(Guard { spec, claims, own_claim, unstable_events, side, overcounted_until });
@@ -96,7 +98,7 @@ codec!(UnstableEvents {
     until,
     excluded
 });
-codec!(Side { excluded, since, counter, remainder, versions });
+codec!(Side { excluded, since, counter, remainder, versions, last_sizes });
 
 /// What a guard needs to know of its shard and counter.
 #[derive(Clone, Copy)]
@@ -175,18 +177,22 @@ impl Guard {
     /// The same, less what the excluded regions' claims take from it.
     pub(super) fn unclaimed_outside(&self, context: GuardContext<'_>) -> u64 {
         let outside = self.other_claims(context.own_region).filter(|&(region, _)| self.is_excluded(region));
-        let (of_side, of_counter) =
-            outside.fold((self.available(context), context.left), |(of_side, of_counter), (_, claim)| {
-                (of_side.saturating_sub(self.part_of_side(claim)), of_counter.saturating_sub(claim.units))
-            });
+        let (of_side, of_counter) = outside.fold(
+            (self.available(context), context.left),
+            |(of_side, of_counter), (region, claim)| {
+                (of_side.saturating_sub(self.part_of_side(region)), of_counter.saturating_sub(claim.units))
+            },
+        );
         of_side.min(of_counter)
     }
 
-    /// What an excluded region's claim takes from this side. Its tokens come equally from all regions of the side that it was made in.
-    fn part_of_side(&self, claim: &Claim) -> u64 {
-        let claimants_side = self.regions().saturating_sub(claim.excluded.count_ones().into()).max(1);
-        let parts = u128::from(claim.units) * u128::from(self.regions_on_side());
-        saturate(parts.div_ceil(claimants_side.into())).min(claim.units)
+    /// What an excluded region's claim takes from this side. Its tokens come equally from all regions among which it is stable.
+    /// Those are no fewer than this region last had beside the claimant, whatever announcements have been lost since.
+    fn part_of_side(&self, region: usize) -> u64 {
+        let units = self.claims[region].claim.units;
+        let shared_by = self.side.as_ref().map_or(1, |side| side.last_sizes[region].max(1));
+        saturate((u128::from(units) * u128::from(self.regions_on_side())).div_ceil(shared_by.into()))
+            .min(units)
     }
 
     /// The claims of the other regions of this side.
@@ -239,7 +245,9 @@ impl Guard {
             (Change::Charge { charge }, _) => {
                 (noted.units, noted.unclaimed_units) = (charge.units, charge.unclaimed_units);
                 if origin != own_region && is_delayed(limit, *charge, at) {
-                    self.overcounted_until = at.after(limit.refill_time(limit.cap()));
+                    let excess = limit.refill_time(charge.units).min(at.since(charge.since));
+                    let refilled_at = at.after(limit.refill_time(limit.cap()));
+                    self.overcounted_until = self.overcounted_until.max(at).after(excess).min(refilled_at);
                 }
                 self.charge_side(*charge, weight, event.at, at);
             }
@@ -371,6 +379,7 @@ impl Guard {
             && self.unstable_events.iter().all(|events| events.origin < regions && is_proper(events.excluded))
             && self.side.as_ref().is_none_or(|side| {
                 side.versions.len() == regions
+                    && side.last_sizes.len() == regions
                     && is_proper(side.excluded)
                     && discriminant(&side.counter) == discriminant(&self.spec.limit.fresh())
             })
@@ -430,8 +439,12 @@ impl Guard {
             if !limit.has_same_parameters(stored) {
                 limit.carry_over(stored, &mut counter, at);
             }
-            Side { excluded, since: at, counter, remainder: 0, versions: vec![0; self.claims.len()] }
+            let (versions, last_sizes) = (vec![0; self.claims.len()], vec![0; self.claims.len()]);
+            Side { excluded: 0, since: at, counter, remainder: 0, versions, last_sizes }
         });
+        for region in (0..self.claims.len()).filter(|region| side.excluded >> region & 1 == 0) {
+            side.last_sizes[region] = before;
+        }
         // Unstable units have counted R/before times, and now count R/after times.
         let after = self.regions() - u64::from(excluded.count_ones());
         let parts = (unclaimed_units * u128::from(self.regions() * (before - after))
@@ -466,7 +479,7 @@ impl Guard {
             let announced = self.claims[region];
             if self.is_excluded(region) && !announced.is_written_off && announced.until <= at {
                 self.claims[region].is_written_off = true;
-                let charge = Charge::new(self.part_of_side(&announced.claim), 0, at);
+                let charge = Charge::new(self.part_of_side(region), 0, at);
                 self.charge_side(charge, self.regions(), at, at);
             }
         }

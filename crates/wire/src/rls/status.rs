@@ -8,7 +8,7 @@ use super::unit::unit_of_rule;
 use crate::duration::to_proto_secs;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::{Code, DescriptorStatus, RateLimit};
 
-/// A refused call's retry time, and the tokens that its most restrictive limit has left.
+/// A refused call's retry time, and the fewest tokens that any of its statuses shows with a limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Refusal {
     retry_after: Nanos,
@@ -18,7 +18,8 @@ pub(super) struct Refusal {
 impl Refusal {
     pub(super) fn of(answer: &Answer) -> Option<Self> {
         let RetryAfter::In(retry_after) = answer.retry_after()? else { return None };
-        Some(Self { retry_after, remaining: answer.binding()?.remaining() })
+        let shown = answer.descriptors.iter().filter_map(|descriptor| descriptor.binding()?.decision());
+        Some(Self { retry_after, remaining: shown.map(|decision| decision.remaining).min()? })
     }
 
     /// Envoy's headers show the status with the fewest tokens, even if that is OK. Its reset must not follow the retry time.
