@@ -1,5 +1,6 @@
 //! Peers under adversarial delivery: every order of a few steps, and long random schedules with one-way partitions.
 
+mod claims;
 mod convergence;
 mod late_resets;
 mod lockouts;
