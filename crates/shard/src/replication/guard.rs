@@ -82,8 +82,8 @@ struct Side {
     remainder: u64,
     /// For each region, the newest version that is stable only within the side.
     versions: Vec<u64>,
-    /// For each excluded region, the size of the side when it was last a member.
-    last_sizes: Vec<u64>,
+    /// The excluded regions that have been in a side with this one. They may use claims that only that side knew of.
+    former_members: Regions,
 }
 
 codec!(Guard { spec, claims, own_claim, unstable_events, side, overcounted_until });
@@ -98,7 +98,7 @@ codec!(UnstableEvents {
     until,
     excluded
 });
-codec!(Side { excluded, since, counter, remainder, versions, last_sizes });
+codec!(Side { excluded, since, counter, remainder, versions, former_members });
 
 /// What a guard needs to know of its shard and counter.
 #[derive(Clone, Copy)]
@@ -186,13 +186,15 @@ impl Guard {
         of_side.min(of_counter)
     }
 
-    /// What an excluded region's claim takes from this side. Its tokens come equally from all regions among which it is stable.
-    /// Those are no fewer than this region last had beside the claimant, whatever announcements have been lost since.
+    /// What an excluded region's claim takes from this side: k/R if every region must have known of it, and otherwise all.
     fn part_of_side(&self, region: usize) -> u64 {
         let units = self.claims[region].claim.units;
-        let shared_by = self.side.as_ref().map_or(1, |side| side.last_sizes[region].max(1));
-        saturate((u128::from(units) * u128::from(self.regions_on_side())).div_ceil(shared_by.into()))
-            .min(units)
+        let payers = if self.is_former_member(region) { self.regions_on_side() } else { self.regions() };
+        saturate((u128::from(units) * u128::from(self.regions_on_side())).div_ceil(payers.into()))
+    }
+
+    fn is_former_member(&self, region: usize) -> bool {
+        self.side.as_ref().is_some_and(|side| side.former_members >> region & 1 == 1)
     }
 
     /// The claims of the other regions of this side.
@@ -250,6 +252,11 @@ impl Guard {
                     self.overcounted_until = self.overcounted_until.max(at).after(excess).min(refilled_at);
                 }
                 self.charge_side(*charge, weight, event.at, at);
+                if self.is_former_member(origin) {
+                    // Spending a claim must not free what it has taken from this side.
+                    let claimed = Charge::new(charge.units.saturating_sub(charge.unclaimed_units), 0, at);
+                    self.charge_side(claimed, self.regions() - weight, event.at, at);
+                }
             }
             (&Change::Claim { claim, claim_increase, .. }, _) => {
                 let announced = &mut self.claims[origin];
@@ -379,7 +386,6 @@ impl Guard {
             && self.unstable_events.iter().all(|events| events.origin < regions && is_proper(events.excluded))
             && self.side.as_ref().is_none_or(|side| {
                 side.versions.len() == regions
-                    && side.last_sizes.len() == regions
                     && is_proper(side.excluded)
                     && discriminant(&side.counter) == discriminant(&self.spec.limit.fresh())
             })
@@ -434,17 +440,31 @@ impl Guard {
             .unstable_within_side(context)
             .fold(self.excluded() | silent, |set, events| set | events.excluded)
             & !(1 << context.own_region);
+        // Those of this side, or of one that has ended here but may still stand there.
+        let members = self.side.as_ref().map_or_else(
+            || {
+                self.unstable_events
+                    .iter()
+                    .filter(|events| events.excluded != 0)
+                    .fold(0, |set, events| set | 1 << events.origin)
+            },
+            |side| !side.excluded,
+        );
         let mut side = self.side.take().unwrap_or_else(|| {
             let (stored, mut counter) = counter();
             if !limit.has_same_parameters(stored) {
                 limit.carry_over(stored, &mut counter, at);
             }
-            let (versions, last_sizes) = (vec![0; self.claims.len()], vec![0; self.claims.len()]);
-            Side { excluded: 0, since: at, counter, remainder: 0, versions, last_sizes }
+            Side {
+                excluded,
+                since: at,
+                counter,
+                remainder: 0,
+                versions: vec![0; self.claims.len()],
+                former_members: 0,
+            }
         });
-        for region in (0..self.claims.len()).filter(|region| side.excluded >> region & 1 == 0) {
-            side.last_sizes[region] = before;
-        }
+        side.former_members |= excluded & members;
         // Unstable units have counted R/before times, and now count R/after times.
         let after = self.regions() - u64::from(excluded.count_ones());
         let parts = (unclaimed_units * u128::from(self.regions() * (before - after))

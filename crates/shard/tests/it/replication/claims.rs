@@ -12,6 +12,8 @@ fn run(seed: u64) -> Peers {
     let mut peers =
         Peers::new(regions, limit(algorithm[index(3)].clone(), 900, seconds), Consistency::Strict);
     let costs: Vec<u64> = (0..regions).map(|_| [0, 0, 250, 400, 600][index(5)]).collect();
+    // A claimant that is idle does not notice a broken link.
+    let pauses: Vec<usize> = (0..regions).map(|_| [6, 6, 50][index(3)]).collect();
     let (isolated, isolated_at, changes) = (index(regions), index(3) * index(10), 20 + index(60));
     let mut is_cut = vec![false; regions * regions];
     for round in 0..400 {
@@ -22,8 +24,9 @@ fn run(seed: u64) -> Peers {
             is_cut[index(regions * regions)] ^= true;
         }
         for (region, &large) in costs.iter().enumerate() {
-            if index(6) == 0 {
-                peers.check(region, if round < 160 || index(4) == 0 { large } else { 25 });
+            let small = if round < 160 { u64::from(seed.is_multiple_of(2)) } else { 25 };
+            if index(if round < 160 { pauses[region] } else { 6 }) == 0 {
+                peers.check(region, if (round < 160 && large > 0) || index(4) == 0 { large } else { small });
             }
         }
         peers.round(|from, to| !is_cut[from * regions + to]);
@@ -34,10 +37,38 @@ fn run(seed: u64) -> Peers {
 #[test]
 fn no_claim_is_spent_beside_the_other_regions_parts_of_it() {
     let mut used_up = 0;
-    for seed in 0..if is_nightly() { 10_000 } else { 200 } {
+    // The last seed spends a claim of a smaller side after that has split.
+    for seed in (0..if is_nightly() { 20_000 } else { 400 }).chain([2_070]) {
         let peers = run(seed);
         assert!(peers.is_within_limit(), "seed {seed}: {:?} admitted {:?}", peers.limit, peers.admitted);
         used_up += u64::from(peers.total() > 800);
     }
-    assert!(used_up > 50, "only {used_up} runs came near the limit");
+    assert!(used_up > 80, "only {used_up} runs came near the limit");
+}
+
+#[test]
+fn a_claim_that_was_extended_within_a_side_counts_in_full_after_that_has_ended_for_one_member() {
+    let mut peers = Peers::new(3, limit(Algorithm::TokenBucket { burst: 900 }, 900, 60), Consistency::Strict);
+    let rounds = |peers: &mut Peers, count: u64, up: &[(usize, usize)]| {
+        (0..count).for_each(|_| peers.round(|from, to| up.contains(&(from, to))));
+    };
+    let outwards = [(0, 1), (1, 0), (0, 2), (1, 2)];
+    peers.check(0, 1);
+    rounds(&mut peers, 50, &outwards);
+    peers.check(0, 600);
+    rounds(&mut peers, 29, &outwards);
+    // A new leader sends its acknowledgements at once. They end region 1's side just after region 0 has extended its claim.
+    peers.shards[2].1 = Streams::default();
+    peers.check(2, 1);
+    rounds(&mut peers, 1, &[(0, 1), (1, 0), (2, 1)]);
+    rounds(&mut peers, 720, &[]);
+
+    let before = peers.total();
+    peers.check(0, 600);
+    assert_eq!(peers.total(), before + 600);
+    for region in [1, 2].repeat(60) {
+        peers.check(region, 5);
+    }
+
+    assert!(peers.is_within_limit(), "{} at once", peers.total() - before);
 }
