@@ -5,11 +5,9 @@
 //! - units under its own stable [claim](super::claim), which every other region subtracts from what it has left;
 //! - further units if the limit holds with them, and with all unstable unclaimed units, counted R times.
 //!
-//! During a partition nothing becomes stable. The k regions that still reach each other then agree on a *side*, and run the
-//! same test among themselves on a second counter, in which each of their units counts R/k times. A side therefore gets k/R of the limit.
-//! A claim from before the partition counts once there, as earlier usage does.
-//!
-//! Invariant: a side only shrinks until everything that it admitted is stable, so two sides never count on the same region.
+//! During a partition it runs within a [`side`].
+
+mod side;
 
 use std::mem::discriminant;
 use std::sync::Arc;
@@ -17,17 +15,16 @@ use std::sync::Arc;
 use leasehold_limit::{Limit, Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Nanos, Stamp};
 
+use self::side::Side;
 use super::claim::{Claim, OwnClaim, usable_until};
 use super::codec::codec;
 use super::event::{Change, Charge, Event};
-use super::import::{is_delayed, record_peer_charge};
+use super::import::is_delayed;
 use super::link::Link;
 use crate::LimitSpec;
 
 /// Regions that have not acknowledged an event after this long are left out of its counter's side. It outlasts an election.
 const ACK_TIMEOUT: Nanos = Nanos::from_secs(2);
-/// The time in which the members of a side notice a partition too, and announce the same side.
-const AGREEMENT_TIMEOUT: Nanos = Nanos(2 * ACK_TIMEOUT.0);
 
 /// A set of regions, one bit each.
 pub(super) type Regions = u64;
@@ -73,19 +70,6 @@ pub(super) struct UnstableEvents {
     excluded: Regions,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Side {
-    excluded: Regions,
-    since: Stamp,
-    counter: State,
-    /// What `counter` lacks, in k-ths of a unit.
-    remainder: u64,
-    /// For each region, the newest version that is stable only within the side.
-    versions: Vec<u64>,
-    /// The excluded regions that have been in a side with this one. They may use claims that only that side knew of.
-    former_members: Regions,
-}
-
 codec!(Guard { spec, claims, own_claim, unstable_events, side, overcounted_until });
 codec!(AnnouncedClaim { claim, until, is_written_off });
 codec!(UnstableEvents {
@@ -98,7 +82,6 @@ codec!(UnstableEvents {
     until,
     excluded
 });
-codec!(Side { excluded, since, counter, remainder, versions, former_members });
 
 /// What a guard needs to know of its shard and counter.
 #[derive(Clone, Copy)]
@@ -118,15 +101,6 @@ pub(super) struct Admissible {
     pub(super) total: u64,
     /// Of those, under its claim.
     pub(super) claimed: u64,
-}
-
-impl Side {
-    /// The remainder, until a whole unit in its place would have stopped counting.
-    fn remainder_at(&self, limit: &Limit, at: Stamp) -> u64 {
-        let from = limit.fresh_at(&self.counter).max(self.since);
-        let lasts = || limit.decide(&limit.fresh(), from, TokenRequest::exactly(1)).reset_after;
-        if self.remainder > 0 && from < at && from.after(lasts()) <= at { 0 } else { self.remainder }
-    }
 }
 
 impl GuardContext<'_> {
@@ -174,29 +148,6 @@ impl Guard {
         saturate(parts / u128::from(self.regions())).saturating_sub(context.leased).min(context.left)
     }
 
-    /// The same, less what the excluded regions' claims take from it.
-    pub(super) fn unclaimed_outside(&self, context: GuardContext<'_>) -> u64 {
-        let outside = self.other_claims(context.own_region).filter(|&(region, _)| self.is_excluded(region));
-        let (of_side, of_counter) = outside.fold(
-            (self.available(context), context.left),
-            |(of_side, of_counter), (region, claim)| {
-                (of_side.saturating_sub(self.part_of_side(region)), of_counter.saturating_sub(claim.units))
-            },
-        );
-        of_side.min(of_counter)
-    }
-
-    /// What an excluded region's claim takes from this side: k/R if every region must have known of it, and otherwise all.
-    fn part_of_side(&self, region: usize) -> u64 {
-        let units = self.claims[region].claim.units;
-        let payers = if self.is_former_member(region) { self.regions_on_side() } else { self.regions() };
-        saturate((u128::from(units) * u128::from(self.regions_on_side())).div_ceil(payers.into()))
-    }
-
-    fn is_former_member(&self, region: usize) -> bool {
-        self.side.as_ref().is_some_and(|side| side.former_members >> region & 1 == 1)
-    }
-
     /// The claims of the other regions of this side.
     pub(super) fn claims_within_side(&self, own_region: usize) -> impl Iterator<Item = (usize, &Claim)> {
         self.other_claims(own_region).filter(|&(region, _)| !self.is_excluded(region))
@@ -210,10 +161,6 @@ impl Guard {
             .enumerate()
             .filter(move |(region, announced)| *region != own_region && !announced.is_written_off);
         counted.map(|(region, announced)| (region, &announced.claim))
-    }
-
-    fn is_excluded(&self, region: usize) -> bool {
-        self.excluded() >> region & 1 == 1
     }
 
     pub(super) fn unstable_within_side(
@@ -352,26 +299,6 @@ impl Guard {
         }
     }
 
-    /// Whether the partition is over, as far as this counter is concerned.
-    pub(super) fn is_partition_over(&self, context: GuardContext<'_>) -> bool {
-        let is_overdue = |events: &UnstableEvents| {
-            context.at.since(events.applied_at) >= ACK_TIMEOUT
-                && context.lacking(events.origin, events.version) != 0
-        };
-        self.side.as_ref().is_some_and(|side| {
-            side.versions.iter().enumerate().all(|(origin, &version)| context.lacking(origin, version) == 0)
-                && !self.unstable_events.iter().any(is_overdue)
-        })
-    }
-
-    pub(super) fn excluded(&self) -> Regions {
-        self.side.as_ref().map_or(0, |side| side.excluded)
-    }
-
-    pub(super) fn regions_on_side(&self) -> u64 {
-        self.regions() - u64::from(self.excluded().count_ones())
-    }
-
     /// Whether it equals a new guard.
     pub(super) fn is_empty(&self) -> bool {
         self.side.is_none()
@@ -393,138 +320,6 @@ impl Guard {
 
     fn regions(&self) -> u64 {
         self.claims.len() as u64
-    }
-
-    /// The members of this side that have announced a different side.
-    fn dissenters(&self, own_region: usize) -> Regions {
-        self.members_announcing(own_region, |excluded| excluded != self.excluded())
-    }
-
-    /// The other members of this side whose announced exclusions pass a test.
-    fn members_announcing(&self, own_region: usize, test: impl Fn(Regions) -> bool) -> Regions {
-        let others = self.claims.iter().enumerate().filter(|&(region, _)| region != own_region);
-        let passing = others.filter(|(_, announced)| test(announced.claim.excluded));
-        passing.fold(0, |set, (region, _)| set | 1 << region) & !self.excluded()
-    }
-
-    /// The members that have kept an event unstable for too long.
-    fn silent(&self, context: GuardContext<'_>) -> Regions {
-        let Some(oldest) = self.unstable_within_side(context).next() else { return 0 };
-        let since = self.side.as_ref().map_or(Stamp::ZERO, |side| side.since).max(oldest.applied_at);
-        // One that has excluded this region will not agree, because sides only shrink.
-        let dissenters = if self.side.is_none() {
-            0
-        } else if context.at.since(since) >= AGREEMENT_TIMEOUT {
-            self.dissenters(context.own_region)
-        } else {
-            self.members_announcing(context.own_region, |excluded| excluded >> context.own_region & 1 == 1)
-        };
-        let overdue = self
-            .unstable_events
-            .iter()
-            .take_while(|events| context.at.since(events.applied_at) >= ACK_TIMEOUT);
-        let lacking = overdue.fold(0, |set, events| set | context.lacking(events.origin, events.version));
-        (lacking & !self.excluded()) | dissenters
-    }
-
-    fn exclude<'a>(
-        &mut self,
-        silent: Regions,
-        context: GuardContext<'_>,
-        counter: impl FnOnce() -> (&'a Limit, State),
-    ) {
-        let (at, before, limit) = (context.at, self.regions_on_side(), &self.spec.limit);
-        let unclaimed_units: u128 =
-            self.unstable_within_side(context).map(|events| u128::from(events.unclaimed_units)).sum();
-        let excluded = self
-            .unstable_within_side(context)
-            .fold(self.excluded() | silent, |set, events| set | events.excluded)
-            & !(1 << context.own_region);
-        // Those of this side, or of one that has ended here but may still stand there.
-        let members = self.side.as_ref().map_or_else(
-            || {
-                self.unstable_events
-                    .iter()
-                    .filter(|events| events.excluded != 0)
-                    .fold(0, |set, events| set | 1 << events.origin)
-            },
-            |side| !side.excluded,
-        );
-        let mut side = self.side.take().unwrap_or_else(|| {
-            let (stored, mut counter) = counter();
-            if !limit.has_same_parameters(stored) {
-                limit.carry_over(stored, &mut counter, at);
-            }
-            Side {
-                excluded,
-                since: at,
-                counter,
-                remainder: 0,
-                versions: vec![0; self.claims.len()],
-                former_members: 0,
-            }
-        });
-        side.former_members |= excluded & members;
-        // Unstable units have counted R/before times, and now count R/after times.
-        let after = self.regions() - u64::from(excluded.count_ones());
-        let parts = (unclaimed_units * u128::from(self.regions() * (before - after))
-            + u128::from(side.remainder_at(limit, at)) * u128::from(after))
-        .div_ceil(before.into());
-        limit.record_past(&mut side.counter, at, saturate(parts / u128::from(after)), at, 0);
-        self.side =
-            Some(Side { excluded, since: at, remainder: saturate(parts % u128::from(after)), ..side });
-    }
-
-    fn rejoin(&mut self) {
-        let excluded = self.side.take().map_or(0, |side| side.excluded);
-        for events in &mut self.unstable_events {
-            (events.unclaimed_units, events.excluded) = (events.units, events.excluded | excluded);
-        }
-        self.claims.iter_mut().for_each(|announced| announced.is_written_off = false);
-    }
-
-    /// Whether nothing that the side admitted or claimed counts any longer, and its members have had time to agree on it.
-    fn has_side_fully_refilled(&self, context: GuardContext<'_>) -> bool {
-        let is_over = |side: &Side| {
-            self.spec.limit.fresh_at(&side.counter).max(side.since.after(AGREEMENT_TIMEOUT)) <= context.at
-        };
-        self.side.as_ref().is_some_and(is_over)
-            && self.unstable_events.is_empty()
-            && self.claims.iter().all(|announced| announced.is_written_off || announced.claim.units == 0)
-    }
-
-    /// Counts the expired claims of unreachable regions as spent, so that they refill.
-    fn write_off_claims(&mut self, at: Stamp) {
-        for region in 0..self.claims.len() {
-            let announced = self.claims[region];
-            if self.is_excluded(region) && !announced.is_written_off && announced.until <= at {
-                self.claims[region].is_written_off = true;
-                let charge = Charge::new(self.part_of_side(region), 0, at);
-                self.charge_side(charge, self.regions(), at, at);
-            }
-        }
-    }
-
-    /// Each unit counts `weight`/k times.
-    fn charge_side(&mut self, charge: Charge, weight: u64, charged_at: Stamp, at: Stamp) {
-        let (weight, regions_on_side) = (u128::from(weight), u128::from(self.regions_on_side()));
-        if let Some(side) = &mut self.side {
-            let parts =
-                u128::from(charge.units) * weight + u128::from(side.remainder_at(&self.spec.limit, at));
-            side.remainder = saturate(parts % regions_on_side);
-            // Checked units had to fit the limit, whereas reported usage may become debt.
-            let (units, had_to_fit) = (
-                saturate(parts / regions_on_side),
-                saturate((u128::from(charge.had_to_fit) * weight).div_ceil(regions_on_side)),
-            );
-            record_peer_charge(
-                &self.spec.limit,
-                &mut side.counter,
-                Outstanding::NONE,
-                (Charge::new(units, had_to_fit, charge.since), charged_at),
-                at,
-            );
-        }
     }
 }
 
