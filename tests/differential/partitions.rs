@@ -162,24 +162,28 @@ fn reports_that_a_partition_has_delayed_leave_only_the_debt_that_their_region_ha
 
 #[test]
 fn a_periodic_caller_keeps_its_part_while_a_region_is_away() {
-    let mut all = String::new();
+    let mut wrong = Vec::new();
     for (rule, cost) in [("limit: 120/min, burst: 3", 1), ("limit: 600/min, burst: 30", 8)] {
-        for period in [1_900, 2_100, 2_300, 2_600, 3_000, 4_100, 4_400, 6_200] {
-            simulate(async {
-                let world = World::new(3, 1, &rules(&[&format!("{rule}, on_unavailable: deny")]));
-                pause(2_000).await;
-                isolate(&world, 1, 3);
-                let check = async |nth: u64| {
-                    pause(nth * period).await;
-                    let is_allowed = world.send(0, &Call::check("a", cost)).await.is_allowed();
-                    if is_allowed { '.' } else { 'X' }
-                };
-                let answers: String = join_all((0..20).map(check)).await.into_iter().collect();
-                all += &format!("\n{cost} {period} {answers}");
-            });
+        for period in [1_900, 2_100, 2_300, 2_600, 3_000, 4_100, 4_400, 5_000, 6_200] {
+            // A hurried caller cannot wait for the side to form.
+            for (call, first) in [(Call::check("a", cost), 0), (Call::check("a", cost).hurried(), 3)] {
+                simulate(async {
+                    let world = World::new(3, 1, &rules(&[&format!("{rule}, on_unavailable: deny")]));
+                    pause(2_000).await;
+                    isolate(&world, 1, 3);
+                    let check = async |nth: u64| {
+                        pause(nth * period).await;
+                        if world.send(0, &call).await.is_allowed() { '.' } else { 'X' }
+                    };
+
+                    let answers: String = join_all((0..20).map(check)).await.into_iter().collect();
+
+                    wrong.extend(answers[first..].contains('X').then_some((cost, period, first, answers)));
+                });
+            }
         }
     }
-    assert!(!all.contains('X'), "{all}");
+    assert!(wrong.is_empty(), "{wrong:?}");
 }
 
 #[test]

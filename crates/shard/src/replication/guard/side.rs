@@ -173,10 +173,11 @@ impl Guard {
         self.claims.iter_mut().for_each(|announced| announced.is_written_off = false);
     }
 
-    /// Whether nothing that the side admitted or claimed counts any longer, and its members have had time to agree on it.
+    /// Whether nothing that the side admitted or claimed has counted for as long as it would take to agree on a new one. A caller
+    /// that returns sooner would otherwise keep meeting a side that is still forming.
     pub(super) fn has_side_fully_refilled(&self, context: GuardContext<'_>) -> bool {
         let is_over = |side: &Side| {
-            self.spec.limit.fresh_at(&side.counter).max(side.since.after(AGREEMENT_TIMEOUT)) <= context.at
+            self.spec.limit.fresh_at(&side.counter).max(side.since).after(AGREEMENT_TIMEOUT) <= context.at
         };
         self.side.as_ref().is_some_and(is_over)
             && self.unstable_events.is_empty()
