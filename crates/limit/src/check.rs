@@ -277,8 +277,8 @@ impl Answer {
         move |answer| answer.violated() && !(has_quota && answer.rule.quota_mode())
     }
 
-    /// When every violated limit would admit: the longest of their waits, or never if one of them never will. Of the rules in
-    /// quota mode, the shortest wait counts. So does a limit that the request has used up although it was refused.
+    /// When every limit would admit: the longest wait of those that are violated, or that the refused request's own usage has
+    /// used up. One rule in quota mode is enough to admit, so only the shortest wait of those counts.
     ///
     /// `None` exactly when the request is allowed.
     #[must_use]

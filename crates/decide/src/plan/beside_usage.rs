@@ -70,11 +70,15 @@ impl Plan {
 
     /// A shard shows no grants beside a refusal, but the retry time depends on those that stay.
     pub(super) fn show_what_stays_charged(&mut self) {
+        if self.answer_positions.iter().all(|position| position.effect == Effect::Check) {
+            return;
+        }
+        let is_admitted = self.is_admitted();
         for index in 0..self.answer_positions.len() {
             let position = self.answer_positions[index];
             let granted = match position.effect {
                 Effect::Usage => self.cost_with(position),
-                Effect::Refund if !self.is_admitted() => 0,
+                Effect::Refund if !is_admitted => 0,
                 Effect::Refund | Effect::Check => continue,
             };
             // A fallback shows its own grants, and may only have been peeked at.
