@@ -141,6 +141,12 @@ impl Cluster {
         shard.0 as usize % self.notices.len()
     }
 
+    /// Cuts every link of a node, in both directions. With regions, each has one node.
+    pub(crate) fn isolate(&self, node: usize) {
+        let others = (0..self.notices.len()).filter(|&other| other != node);
+        self.cut.lock().extend(others.flat_map(|other| [(node, other), (other, node)]));
+    }
+
     pub(crate) fn new_id(&self) -> u128 {
         u128::from(self.next_id.fetch_add(1, Relaxed)) << 64
     }

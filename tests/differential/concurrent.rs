@@ -228,7 +228,9 @@ fn a_busy_key_gets_its_rate_wherever_its_callers_are() {
     ] {
         let admitted = simulate(async {
             let world = World::new(3, 1, &rules(&[&format!("limit: 100/s, on_unavailable: {mode}")]));
-            world.cluster.cut.lock().extend([(0, 1), (0, 2), (1, 0), (2, 0)].into_iter().filter(|_| is_cut));
+            if is_cut {
+                world.cluster.isolate(0);
+            }
             steady(&world, processes, gap_ms, 15).await.iter().filter(|(sent, _)| *sent >= 5_000).count()
         });
         if !expected.contains(&admitted) {
@@ -248,7 +250,7 @@ fn under_a_strict_post_paid_limit_only_one_request_overdraws() {
         let (regions, cost, is_cut) = (rng.pick(&[2, 3, 5]), rng.pick(&[30, 170, 600, 5_000]), rng.one_in(3));
         let world = World::new(regions, rng.below(u64::MAX), &rules(&[&rule]));
         if is_cut {
-            world.cluster.cut.lock().extend((1..regions).flat_map(|other| [(0, other), (other, 0)]));
+            world.cluster.isolate(0);
         }
         let (call, spread_ms) = (Call::check("a", cost).hurried(), rng.pick(&[1, 500, 8_000]));
         let send = async |(at_ms, process)| {

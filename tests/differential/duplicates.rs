@@ -41,7 +41,9 @@ async fn final_usage(world: &World) -> Vec<u64> {
 
 fn maybe_partition(world: &World, rng: &mut Rng) -> bool {
     let is_cut = rng.one_in(3);
-    world.cluster.cut.lock().extend([(0, 1), (1, 0), (0, 2), (2, 0)].into_iter().filter(|_| is_cut));
+    if is_cut {
+        world.cluster.isolate(0);
+    }
     is_cut
 }
 
@@ -177,7 +179,7 @@ fn a_check_that_one_region_refused_and_another_decided_anew_is_answered_and_char
 fn a_settlement_on_both_sides_of_a_partition_counts_once_after_the_reservation_has_expired() {
     sweep(12, async |mut rng| {
         let (world, limits) = partly_used(&mut rng, &["allow, reservation_ttl: 5s"]).await;
-        world.cluster.cut.lock().extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+        world.cluster.isolate(0);
 
         for process in &world.processes[..2] {
             let id = with_id(100).reserve(process).await.expect("an answer").reservation.expect("admitted");

@@ -104,7 +104,7 @@ fn after_a_partition_every_region_has_what_a_standalone_bucket_has() {
             rng.below(u64::MAX),
             &rules(&[rng.pick(&["limit: 100/min", "limit: 5/s, burst: 100"])]),
         );
-        world.cluster.cut.lock().extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+        world.cluster.isolate(0);
         let mut story = Vec::new();
         for _ in 0..4 {
             let (count, gap_ms, cost) = (rng.below(30), rng.pick(&[50, 700]), rng.pick(&[1, 1, 4, 20]));

@@ -47,7 +47,7 @@ fn a_settlement_returns_its_tokens_to_the_side_that_reserved_them() {
             simulate(async {
                 let world = strict(algorithm);
                 pause(2_000).await;
-                world.cluster.cut.lock().extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+                world.cluster.isolate(0);
                 let mut used = spend(&world, region, 6).await;
                 let process = &world.processes[region];
                 for _ in 0..5 {
@@ -90,18 +90,13 @@ fn the_claim_of_a_lost_region_leaves_the_others_a_part_of_the_rate() {
         let world = World::new(regions, rng.below(u64::MAX), &text);
         let ((rate, cost), lost_at) = (rng.pick(&[(30, 2), (60, 1), (100, 1)]), 2_000 + rng.below(3_000));
         steady(&world, 1, rate, cost, 0..lost_at).await;
-        isolate(&world, 1, regions);
+        world.cluster.isolate(1);
 
         let admitted = steady(&world, 0, 5, 1, 0..12_000).await;
 
         let once_settled = admitted.iter().filter(|&&at| at >= 4_000).count();
         expect(once_settled >= 38, (regions, algorithm, rate, once_settled))
     });
-}
-
-fn isolate(world: &World, region: usize, regions: usize) {
-    let others = (0..regions).filter(|&other| other != region);
-    world.cluster.cut.lock().extend(others.flat_map(|other| [(region, other), (other, region)]));
 }
 
 #[test]
@@ -111,7 +106,7 @@ fn usage_that_a_partition_has_delayed_starts_no_lockout() {
             World::new(3, 1, &rules(&["limit: 60/min, burst: 6, block_for: 15m, on_unavailable: deny"]));
         let check = Call::check("a", 1);
         pause(2_000).await;
-        isolate(&world, 1, 3);
+        world.cluster.isolate(1);
         for _ in 0..16 {
             assert!(world.send(0, &check).await.is_allowed());
             pause(2_500).await;
@@ -142,7 +137,7 @@ fn reports_that_a_partition_has_delayed_leave_only_the_debt_that_their_region_ha
             let rule = "limit: 600/min, burst: 30, post_paid: true, on_unavailable: deny";
             let world = World::new(3, 1, &rules(&[rule]));
             pause(2_000).await;
-            isolate(&world, 1, 3);
+            world.cluster.isolate(1);
             for cost in [4; 40].into_iter().chain([last_cost]) {
                 pause(800).await;
                 world.send(0, &Call::check("a", cost).recording(Usage::Report)).await;
@@ -170,7 +165,7 @@ fn a_periodic_caller_keeps_its_part_while_a_region_is_away() {
                 simulate(async {
                     let world = World::new(3, 1, &rules(&[&format!("{rule}, on_unavailable: deny")]));
                     pause(2_000).await;
-                    isolate(&world, 1, 3);
+                    world.cluster.isolate(1);
                     let check = async |nth: u64| {
                         pause(nth * period).await;
                         if world.send(0, &call).await.is_allowed() { '.' } else { 'X' }
@@ -194,7 +189,7 @@ fn a_claim_from_before_a_partition_is_taken_equally_from_all_regions() {
             pause(2_000).await;
             assert!(!world.send(1, &large).await.is_allowed(), "it leaves a claim for its retry");
             pause(3_000).await;
-            isolate(&world, 1, 3);
+            world.cluster.isolate(1);
 
             let others = spend(&world, 0, 40).await + spend(&world, 2, 10).await;
 
@@ -211,7 +206,7 @@ fn a_claim_that_only_one_side_knows_is_taken_from_that_side() {
         simulate(async {
             let (world, large) = (strict("fixed_window"), Call::check("a", 600).hurried());
             pause(2_000).await;
-            isolate(&world, 2, 3);
+            world.cluster.isolate(2);
             world.send(0, &large).await;
             pause(breaks_at).await;
             world.cluster.cut.lock().insert((0, 1));
