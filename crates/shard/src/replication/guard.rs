@@ -9,6 +9,7 @@
 
 mod side;
 
+use std::borrow::Cow;
 use std::mem::discriminant;
 use std::sync::Arc;
 
@@ -52,13 +53,15 @@ pub(super) struct AnnouncedClaim {
     is_written_off: bool,
 }
 
-/// The events of one region that one log entry applied.
+/// The charges, or else the claims, of one region that one log entry applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct UnstableEvents {
     origin: usize,
     /// Counts that region's log entries that had events.
     version: u64,
     applied_at: Stamp,
+    /// When that region admitted them, which is how a rollback names them. `None` for claims.
+    charged_at: Option<Stamp>,
     /// Units that count R times.
     unclaimed_units: u64,
     /// All units that were charged or newly claimed.
@@ -76,6 +79,7 @@ codec!(UnstableEvents {
     origin,
     version,
     applied_at,
+    charged_at,
     unclaimed_units,
     units,
     claim_increase,
@@ -185,14 +189,22 @@ impl Guard {
         let as_charged = |units: u64, charged_at: Option<Stamp>, side: &Side| {
             if charged_at > Some(side.since) { units.saturating_mul(weight) / regions_on_side } else { units }
         };
-        if let Change::Rollback { charged_at, .. } = event.change
-            && origin == own_region
-        {
-            self.own_claim.roll_back(charged_at);
+        if let Change::Rollback { units, charged_at } = event.change {
+            let is_charge = |events: &&mut UnstableEvents| {
+                (events.origin, events.charged_at) == (origin, Some(charged_at))
+            };
+            if let Some(events) = self.unstable_events.iter_mut().rfind(is_charge) {
+                events.units = events.units.saturating_sub(units);
+                events.unclaimed_units = events.unclaimed_units.min(events.units);
+            }
+            if origin == own_region {
+                self.own_claim.roll_back(charged_at);
+            }
         }
         match (&event.change, &mut self.side) {
             (Change::Charge { charge }, _) => {
                 (noted.units, noted.unclaimed_units) = (charge.units, charge.unclaimed_units);
+                noted.charged_at = Some(event.at);
                 if origin != own_region && is_delayed(limit, *charge, at) {
                     let excess = limit.refill_time(charge.units).min(at.since(charge.since));
                     let refilled_at = at.after(limit.refill_time(limit.cap()));
@@ -234,11 +246,9 @@ impl Guard {
         if origin != own_region && self.claims[origin].claim.excluded & !self.excluded() != 0 {
             noted.unclaimed_units = noted.units;
         }
-        match self
-            .unstable_events
-            .last_mut()
-            .filter(|last| (last.origin, last.version, last.applied_at) == (origin, noted.version, at))
-        {
+        let group =
+            |events: &UnstableEvents| (events.origin, events.version, events.applied_at, events.charged_at);
+        match self.unstable_events.last_mut().filter(|last| group(last) == group(&noted)) {
             Some(last) => {
                 last.units = last.units.saturating_add(noted.units);
                 last.unclaimed_units = last.unclaimed_units.saturating_add(noted.unclaimed_units);
@@ -247,6 +257,15 @@ impl Guard {
             }
             None => self.unstable_events.push(noted),
         }
+    }
+
+    /// The guard as a request under `spec` finds it.
+    pub(super) fn under(&self, spec: &LimitSpec, at: Stamp) -> Cow<'_, Self> {
+        let mut guard = Cow::Borrowed(self);
+        if self.side.is_some() && !spec.limit.has_same_parameters(&self.spec.limit) {
+            guard.to_mut().set_spec(&Arc::new(spec.clone()), at);
+        }
+        guard
     }
 
     /// Follows a change of rules.

@@ -175,6 +175,8 @@ fn merge(events: &mut Vec<Event>, mut event: Event) {
     }
     events.push(event);
     events.retain(|event| !event.has_expired(at));
+    // A frame can end after any event, and a claim must not shrink ahead of the charge that has spent it.
+    events.sort_by_key(|event| matches!(event.change, Change::Claim { .. }));
 }
 
 #[cfg(test)]

@@ -217,7 +217,8 @@ impl Shard {
     fn admissible(&self, key: Key, spec: &LimitSpec, context: GuardContext<'_>) -> Admissible {
         let regions = spec.limit.region_copy().map_or(1, |copy| u64::from(copy.regions()));
         let unguarded = Admissible { total: context.left / regions, claimed: 0 };
-        self.replication.guards.get(&key).map_or(unguarded, |guard| guard.admissible(context))
+        let guard = self.replication.guards.get(&key);
+        guard.map_or(unguarded, |guard| guard.under(spec, context.at).admissible(context))
     }
 
     /// `None` if the counter is not among those that this shard replicates to other regions.

@@ -3,18 +3,20 @@
 mod claims;
 mod convergence;
 mod late_resets;
+mod leases;
 mod lockouts;
 mod races;
 mod rollbacks;
 mod schedules;
+mod sides;
 
 use std::collections::{BTreeSet, VecDeque};
 
 use leasehold_limit::{Algorithm, Consistency, Limit, Operation, RegionCopy, TokenRequest, Window};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{
-    Acquire, Batch, Bounds, Command, Demand, Entry, Frame, LimitSpec, Replication, Reply, Shard, Streams,
-    Topology, checksum, hold_key,
+    Acquire, Batch, Bounds, Command, Demand, Entry, Frame, LimitSpec, Refund, RefundItem, Replication, Reply,
+    Shard, Streams, Topology, checksum, hold_key,
 };
 
 const KEY: Key = Key { high: 1, low: 1 };
@@ -97,6 +99,16 @@ impl Peers {
         self.perform(region, Operation::Check, cost)
     }
 
+    /// A check that another shard will refuse. Returns its rollback, if it is charged.
+    fn check_in_vain(&mut self, region: usize, cost: u64) -> Option<Batch> {
+        let before = self.admitted.len();
+        self.check(region, cost);
+        let (charged_at, cost) = self.admitted.drain(before..).next()?;
+        let id = RequestId { session: region as u128, seq: charged_at.0 };
+        let rollback = Refund { id, items: vec![RefundItem { key: self.key, cost, charged_at }] };
+        Some(Batch { commands: vec![Command::Refund(rollback)], ..Batch::default() })
+    }
+
     /// Charges `tokens` under hold 8.
     fn reserve(&mut self, region: usize, tokens: u64) {
         self.reserve_under(8, region, tokens);
@@ -141,8 +153,20 @@ impl Peers {
         }
     }
 
+    fn rounds(&mut self, count: u64, is_up: impl Fn(usize, usize) -> bool) {
+        (0..count).for_each(|_| self.round(&is_up));
+    }
+
+    /// Asks for up to 1,000 tokens in 20 s.
+    fn use_up(&mut self, region: usize, is_up: impl Fn(usize, usize) -> bool) {
+        for cost in [4, 1].repeat(200) {
+            self.check(region, cost);
+            self.round(&is_up);
+        }
+    }
+
     fn heal(&mut self) {
-        (0..120).for_each(|_| self.round(|_, _| true));
+        self.rounds(120, |_, _| true);
         // An idle claim may have been withdrawn in the last round.
         for _ in 0..10 {
             if self.shards.iter().any(|(shard, _)| shard.replication().backlog() > 0) {
@@ -170,6 +194,20 @@ fn limit(algorithm: Algorithm, n: u64, seconds: u64) -> Limit {
 
 fn quota(n: u64) -> Limit {
     limit(Algorithm::FixedWindow(Window::Epoch), n, YEAR)
+}
+
+/// `n` a year under each algorithm that can be strict.
+fn yearly_limits(n: u64) -> [Limit; 4] {
+    algorithms(n).map(|algorithm| limit(algorithm, n, YEAR))
+}
+
+const fn algorithms(burst: u64) -> [Algorithm; 4] {
+    [
+        Algorithm::TokenBucket { burst },
+        Algorithm::FixedWindow(Window::Epoch),
+        Algorithm::SlidingLog,
+        Algorithm::SlidingCounter,
+    ]
 }
 
 fn is_nightly() -> bool {
@@ -230,16 +268,10 @@ fn strict_limits_hold_and_copies_converge_under_any_partition() {
         let mut below = seeded_draws(seed);
         let index = |n: u64| usize::try_from(n).expect("small");
         let (regions, n) = (2 + below(4), [3, 10, 30, 120][index(below(4))]);
-        let algorithms = [
-            Algorithm::TokenBucket { burst: n },
-            Algorithm::FixedWindow(Window::Epoch),
-            Algorithm::SlidingLog,
-            Algorithm::SlidingCounter,
-        ];
         let seconds = [2, 10, 40, YEAR][index(below(4))];
         let mut peers = Peers::new(
             index(regions),
-            limit(algorithms[index(below(4))].clone(), n, seconds),
+            limit(algorithms(n)[index(below(4))].clone(), n, seconds),
             Consistency::Strict,
         );
         for _ in 0..10 {

@@ -21,6 +21,7 @@ const AGREEMENT_TIMEOUT: Nanos = Nanos(2 * ACK_TIMEOUT.0);
 pub(super) struct Side {
     pub(super) excluded: Regions,
     pub(super) since: Stamp,
+    /// It leaves out leased units until they are spent.
     pub(super) counter: State,
     /// What `counter` lacks, in k-ths of a unit.
     remainder: u64,
@@ -142,6 +143,7 @@ impl Guard {
         };
         let mut side = self.side.take().unwrap_or_else(|| {
             let (stored, mut counter) = counter();
+            stored.returned(&mut counter, at, context.leased, at, context.leased);
             if !limit.has_same_parameters(stored) {
                 limit.carry_over(stored, &mut counter, at);
             }
@@ -173,8 +175,8 @@ impl Guard {
         self.claims.iter_mut().for_each(|announced| announced.is_written_off = false);
     }
 
-    /// Whether nothing that the side admitted or claimed has counted for as long as it would take to agree on a new one. A caller
-    /// that returns sooner would otherwise keep meeting a side that is still forming.
+    /// Whether the side holds no claims, and has held no usage for [`AGREEMENT_TIMEOUT`]. If it ended at once, a slow caller
+    /// would always meet a new side that is still forming.
     pub(super) fn has_side_fully_refilled(&self, context: GuardContext<'_>) -> bool {
         let is_over = |side: &Side| {
             self.spec.limit.fresh_at(&side.counter).max(side.since).after(AGREEMENT_TIMEOUT) <= context.at

@@ -50,7 +50,7 @@ fn no_claim_is_spent_beside_the_other_regions_parts_of_it() {
 fn a_claim_that_was_extended_within_a_side_counts_in_full_after_that_has_ended_for_one_member() {
     let mut peers = Peers::new(3, limit(Algorithm::TokenBucket { burst: 900 }, 900, 60), Consistency::Strict);
     let rounds = |peers: &mut Peers, count: u64, up: &[(usize, usize)]| {
-        (0..count).for_each(|_| peers.round(|from, to| up.contains(&(from, to))));
+        peers.rounds(count, |from, to| up.contains(&(from, to)));
     };
     let outwards = [(0, 1), (1, 0), (0, 2), (1, 2)];
     peers.check(0, 1);

@@ -1,7 +1,5 @@
 //! Lockouts that cross a rollback or settlement between regions.
 
-use leasehold_shard::{Refund, RefundItem};
-
 use super::*;
 
 const HOUR: Nanos = Nanos::from_secs(3_600);

@@ -1,7 +1,5 @@
 //! A check that is retried on several sides of a partition, and rolled back on some.
 
-use leasehold_shard::{Refund, RefundItem};
-
 use super::*;
 
 const REPORTED: Key = Key { high: 2, low: 1 };

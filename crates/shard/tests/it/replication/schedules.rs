@@ -2,7 +2,7 @@
 //!
 //! A frame arrives only by a `Deliver` step, so any partition is a schedule. All streams are drained at its end.
 
-use leasehold_shard::{REFUND_SALT, Refund, RefundItem, Reset};
+use leasehold_shard::{REFUND_SALT, Reset};
 
 use super::*;
 
