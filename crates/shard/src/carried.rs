@@ -51,7 +51,7 @@ fn lowers_fast_log(old: &Limit, new: &Limit) -> bool {
 }
 
 /// Whether two limits differ only in their numbers of tokens.
-fn has_same_windows(old: &Limit, new: &Limit) -> bool {
+pub(crate) fn has_same_windows(old: &Limit, new: &Limit) -> bool {
     let windows = |limit: &Limit| {
         let calendar =
             if let Algorithm::FixedWindow(window) = limit.algorithm() { Some(window.clone()) } else { None };

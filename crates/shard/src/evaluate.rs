@@ -5,11 +5,12 @@
 
 mod lockouts;
 
-use leasehold_limit::{Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest};
+use leasehold_limit::{Algorithm, Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use smallvec::SmallVec;
 
+use crate::carried::has_same_windows;
 use crate::intern::StoredLimit;
 use crate::lockout::LockingRefusal;
 use crate::replication::{is_pending, pending, units_that_must_fit};
@@ -282,12 +283,20 @@ impl Shard {
     /// Whether a counter's stored limit stays in force, because `spec` is the same or older.
     fn keeps_limit(&self, stored_limit: &LimitSpec, spec: &LimitSpec) -> bool {
         let operation = spec.limit.operation();
+        // The rules of `leasehold ratelimit` have version 0 too. Its refunds show their own limit, which keeps a window's count.
+        let is_replicas_refund = || {
+            operation == Operation::Refund
+                && stored_limit.version == RulesVersion(0)
+                && matches!(spec.limit.algorithm(), Algorithm::FixedWindow(_))
+                && has_same_windows(&stored_limit.limit, &spec.limit)
+        };
         // These ask for that by version 0, under which one of them may also have created the counter.
         let defers = spec.version == RulesVersion(0)
             && (operation.hold().is_some()
                 || operation.is_report_or_refund()
                 || operation == Operation::Inspect)
-            && self.replication.has_feature_level_10();
+            && self.replication.has_feature_level_10()
+            && !is_replicas_refund();
         stored_limit.same_version_and_parameters(spec)
             || ((defers || spec.version < stored_limit.version) && !planted::is(Bug::RulesOutOfOrder))
     }

@@ -1,6 +1,6 @@
 //! Limit changes on counters that are in use.
 
-use leasehold_limit::{Algorithm, RetryAfter};
+use leasehold_limit::{Algorithm, Operation, RetryAfter, Window};
 use leasehold_shard::{Entry, Reply, Snapshot, Streams, Topology};
 
 use super::*;
@@ -22,6 +22,12 @@ fn six_of_ten(other: LimitSpec) -> Bench {
     bench
 }
 
+fn raise_to_level_10(bench: &mut Bench) {
+    let exchange =
+        Streams::default().start_entry(&bench.shard, Some(Topology::new(1, (0, 1), (0, 0))), START);
+    bench.shard.apply_entry_with(&Entry { at: START, ..Entry::default() }, &exchange);
+}
+
 fn remaining(bench: &mut Bench, limit: u32, cost: u64) -> u64 {
     bench.acquire(secs(0), [under(limit, take(1, cost))]).decisions[0].remaining
 }
@@ -34,7 +40,7 @@ fn used_stays_used_when_a_limit_changes() {
 
 #[test]
 fn counters_that_return_at_different_times_share_the_changed_limit() {
-    let window = Algorithm::FixedWindow(leasehold_limit::Window::Epoch);
+    let window = Algorithm::FixedWindow(Window::Epoch);
     for algorithm in
         [Algorithm::TokenBucket { burst: 50 }, Algorithm::SlidingLog, Algorithm::SlidingCounter, window]
     {
@@ -44,9 +50,7 @@ fn counters_that_return_at_different_times_share_the_changed_limit() {
         };
         let mut bench =
             Bench::new([quota(50), LimitSpec { since: START.after(secs(1)), ..version(2, quota(80)) }]);
-        let level_10 =
-            Streams::default().start_entry(&bench.shard, Some(Topology::new(1, (0, 1), (0, 0))), START);
-        bench.shard.apply_entry_with(&Entry { at: START, ..Entry::default() }, &level_10);
+        raise_to_level_10(&mut bench);
         for key in 0..100 {
             assert!(bench.acquire(secs(0), [take(key, 1)]).admitted);
         }
@@ -139,6 +143,20 @@ fn different_limits_of_one_version_replace_each_other() {
     let mut bench = six_of_ten(bucket(20));
     assert_eq!(remaining(&mut bench, 1, 1), 13);
     assert_eq!(remaining(&mut bench, 0, 1), 2);
+}
+
+#[test]
+fn a_refund_under_a_replicas_own_rules_shows_their_limit() {
+    let window = |n, operation| {
+        let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), n, secs(86_400)).expect("valid");
+        version(0, LimitSpec { limit: limit.with_operation(operation), ..bucket(1) })
+    };
+    for (n, expected) in [(1_000, 993), (5, 0)] {
+        let mut bench = Bench::new([window(10, Operation::Count), window(n, Operation::Refund)]);
+        raise_to_level_10(&mut bench);
+        remaining(&mut bench, 0, 8);
+        assert_eq!([remaining(&mut bench, 1, 1), remaining(&mut bench, 0, 1)], [expected, 2]);
+    }
 }
 
 #[test]
