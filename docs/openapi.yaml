@@ -84,7 +84,8 @@ paths:
         Applies to every matching rule, or only to `rule`. Any caller may refund a post-paid rule; other rules require the right
         to reset. A refund repays debt first, stops at zero usage, and is not applied twice if a leader fails. It credits a
         log's newest entries, the current window (then a sliding counter's previous one), and nothing in a shaper. Under the id
-        of a refused check that was not degraded, within the retry window, it credits nothing unless usage was reported under that id.
+        of a refused check that was not degraded, within the retry window, it credits no rule that the check was counted
+        under, unless usage was reported under that id.
       parameters:
         - { $ref: "#/components/parameters/Timeout" }
         - { $ref: "#/components/parameters/IdempotencyKey" }

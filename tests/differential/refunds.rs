@@ -175,3 +175,45 @@ fn the_refund_of_a_refused_check_is_remembered_under_its_id() {
         });
     }
 }
+
+#[test]
+fn negative_hits_that_fail_in_an_outage_credit_nothing_later() {
+    sweep(80, async |mut rng| {
+        let quota = "limit: 10/day, algorithm: fixed_window";
+        // Under a post-paid rule the hits are reports, which outlast the outage too.
+        let texts = [
+            file(10, "day"),
+            format!("on_unavailable: deny\n{}", file(10, "day")),
+            rules(&[&format!("{quota}, on_unavailable: deny")]),
+            rules(&[&format!("{quota}, on_unavailable: deny, post_paid: true")]),
+        ];
+        let text = &texts[rng.index(texts.len())];
+        let world = World::new(1, rng.below(u64::MAX), text);
+        let (process, way, is_one_call) = (rng.index(6), rng.below(2), rng.one_in(2));
+        let hits = |hits, cost| Call { hits, ..Call::check("a", cost).hurried() };
+        pause(500).await;
+        world.send(process, &Call::check("a", 8)).await;
+        let calls = async {
+            // These open the circuit breaker.
+            for _ in 0..10 {
+                pause(100).await;
+                world.send(process, &hits(&[], 0)).await;
+            }
+            for _ in 0..4 {
+                if is_one_call {
+                    let both = hits(&[Hits::OfDescriptor, Hits::Negative], 2);
+                    world.send(process, &Call { second: Some(("a", 2)), ..both }).await;
+                } else {
+                    world.send(process, &hits(&[Hits::OfDescriptor], 2)).await;
+                    world.send(process, &hits(&[Hits::Negative], 2)).await;
+                }
+            }
+        };
+
+        join(delay_owners(&world, way, 4_000), calls).await;
+
+        pause(12_000).await;
+        let remaining = world.remaining("a").await;
+        expect(remaining == [2], (remaining, process, way, is_one_call, text))
+    });
+}

@@ -67,21 +67,28 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if self.host.is_offline(planner.book) {
             return plan.demands().iter().map(|demand| demand.key).collect();
         }
-        if !self.breaker.is_probing() {
+        // Reports and refunds go on past their deadline, so they survive a short outage.
+        let outlasts_outage = plan.records_usage()
+            && (planner.options.report_or_refund.is_some()
+                || planner.request.request_id.is_some()
+                || plan.usage_to_send_in_outage().next().is_some());
+        // A disconnected sidecar fails at once, so no breaker opens. It would keep any refund for its next connection.
+        let is_disconnected = plan.records_usage() && !outlasts_outage && self.authority.is_disconnected();
+        if !self.breaker.is_probing() && !is_disconnected {
             return Vec::new();
         }
         let now = Instant::now();
-        let is_open = |demand: &&Demand| self.is_breaker_open(demand.key, deadline, now);
+        let is_open = |demand: &&Demand| is_disconnected || self.is_breaker_open(demand.key, deadline, now);
         // Leases never decide a request with an id.
         let is_down = |demand: &&Demand| {
             planner.request.request_id.is_some()
                 || !self.authority.decides_locally(demand, plan.limits(), plan.terms())
         };
-        // Reports and refunds go on past their deadline, so they survive a short outage. Reachable checks do not wait for them.
+        // These do not wait for usage.
         let is_reachable_check = |demand: &Demand| {
             !demand.operation(plan.limits()).is_unconditional() && !demand.ask.is_peek() && !is_open(&demand)
         };
-        if plan.records_usage() && !plan.demands().iter().any(is_reachable_check) {
+        if outlasts_outage && !plan.demands().iter().any(is_reachable_check) {
             return Vec::new();
         }
         plan.demands().iter().filter(is_open).filter(is_down).map(|demand| demand.key).collect()

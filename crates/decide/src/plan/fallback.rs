@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use leasehold_limit::check::{Outcome, Request, RuleAnswer, Source};
 use leasehold_limit::late::WhenLate;
-use leasehold_limit::rules::RuleBook;
-use leasehold_limit::{Decision, RetryAfter, TokenRequest};
+use leasehold_limit::rules::{OnUnavailable, Rule, RuleBook};
+use leasehold_limit::{Decision, Operation, RetryAfter, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
-use leasehold_shard::{Acquire, LimitSpec};
+use leasehold_shard::{Acquire, Demand, LimitSpec};
 
-use super::{AnswerPosition, Plan};
+use super::{AnswerPosition, InlineVec, Plan};
 use crate::Proposal;
 use crate::best_effort::{BestEffortCounters, BestEffortDemand};
 
@@ -34,11 +34,24 @@ impl Plan {
         self.part_of = Some(whole.as_preview().digest(&whole.limits));
     }
 
-    /// A proposal of only its usage reports and refunds, if it has any.
+    /// Its reports and refunds, without a proxy's refunds under rules that do not fail open. No check is charged in an outage,
+    /// so those would credit earlier usage, and exceed a limit that has to hold.
+    pub(crate) fn usage_to_send_in_outage(&self) -> impl Iterator<Item = &Demand> {
+        let demands = self.demands.iter().zip(&self.answer_positions).filter(|(demand, position)| {
+            let (operation, rule) = (demand.operation(&self.limits), &self.answer_at(**position).rule);
+            let follows_lost_check = operation == Operation::Refund
+                && self.step.is_none()
+                && !rule.post_paid()
+                && !passes_in_outage(rule);
+            operation.is_report_or_refund() && !follows_lost_check
+        });
+        demands.map(|(demand, _)| demand)
+    }
+
+    /// A proposal of only [that usage](Self::usage_to_send_in_outage), if it has any.
     pub(crate) fn reports(&self) -> Option<Proposal> {
-        let mut reports = self.records_usage().then(|| self.clone())?;
-        reports.demands.retain(|demand| demand.operation(&self.limits).is_report_or_refund());
-        (!reports.demands.is_empty()).then(|| reports.take_proposal(None))
+        let demands: InlineVec<_> = self.usage_to_send_in_outage().copied().collect();
+        (!demands.is_empty()).then(|| Self { demands, ..self.clone() }.take_proposal(None))
     }
 
     /// Takes over the outcomes of the demands of `other`, another plan of the same request.
@@ -199,4 +212,11 @@ impl Plan {
 const fn fall_back(answer: &mut RuleAnswer, decision: Decision) {
     answer.outcome = Outcome::Decided(decision);
     answer.source = Source::Fallback;
+}
+
+/// Under a ratelimit file without a failure mode, the call fails.
+fn passes_in_outage(rule: &Rule) -> bool {
+    rule.shadow
+        || (rule.on_unavailable == OnUnavailable::Allow
+            && rule.ratelimit().is_none_or(|settings| settings.declares_failure_mode()))
 }
