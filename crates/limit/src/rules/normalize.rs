@@ -59,7 +59,7 @@ pub(super) struct NormalizedAttributes<'a> {
     pub(super) all_spellings: &'a [Attribute<'a>],
     /// The other ways in which servers may interpret ambiguous paths.
     pub(super) readings: &'a [Attribute<'a>],
-    /// The readings that are paths which a server may route to.
+    /// The paths that a server may route to: some of the readings, and paths whose `..` is not resolved.
     pub(super) destinations: &'a [Attribute<'a>],
 }
 
@@ -152,7 +152,7 @@ impl Normalizers {
         then: impl FnOnce(NormalizedAttributes<'_>) -> T,
     ) -> T {
         let (mut changed, mut spellings, mut destinations) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut full_addresses, mut with_slash) = (Vec::new(), Vec::new());
+        let (mut full_addresses, mut with_slash, mut unresolved) = (Vec::new(), Vec::new(), Vec::new());
         for (index, attribute) in sent.iter().enumerate() {
             if self.0.is_none() && path::split_origin(attribute.value).is_none() {
                 continue;
@@ -174,6 +174,7 @@ impl Normalizers {
                 };
                 spellings.extend(readings.spellings.iter().map(finish));
                 destinations.extend(readings.destinations.iter().map(finish));
+                unresolved.extend(readings.unresolved.iter().map(finish));
             }
             if has_changed {
                 let full = steps.ip.map(|_| steps.keeping_full_address().apply(attribute.value));
@@ -210,13 +211,14 @@ impl Normalizers {
         all.extend(with_slash.iter().map(|(name, value)| Attribute { name, value }));
         let first_reading = all.len();
         all.extend(spellings.iter().chain(&destinations).map(|(name, value)| Attribute { name, value }));
-        let readings = &all[first_reading..];
+        let readings = first_reading..all.len();
+        all.extend(unresolved.iter().map(|(name, value)| Attribute { name, value }));
         then(NormalizedAttributes {
             normal: &all[..normal],
             originals: &all[originals],
-            all_spellings: &all,
-            readings,
-            destinations: &readings[spellings.len()..],
+            all_spellings: &all[..readings.end],
+            readings: &all[readings],
+            destinations: &all[first_reading + spellings.len()..],
         })
     }
 

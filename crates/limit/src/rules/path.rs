@@ -3,7 +3,7 @@
 //! Invariant: normalizing twice changes nothing. Reserved characters stay encoded, and the query is kept.
 //!
 //! Servers disagree on the rest. nginx routes `%2F` as a slash, servlet containers drop
-//! `;parameters`, and WHATWG parsers take a backslash as a slash. A path that contains any of these
+//! `;parameters`, WHATWG parsers take a backslash as a slash, and most frameworks route `..` as any other segment. A path that contains any of these
 //! has several *readings*, or interpretations. Callers disagree on the query: Envoy sends it as
 //! part of `:path`. So the path alone is a reading too.
 
@@ -46,6 +46,8 @@ pub(super) fn normalize(target: &[u8]) -> Option<Vec<u8>> {
 pub(super) struct Readings {
     /// The paths that a server may route it to.
     pub(super) destinations: Vec<Vec<u8>>,
+    /// Its destination at a server that does not resolve `..`. It only rules out exemptions, and selects no counter.
+    pub(super) unresolved: Option<Vec<u8>>,
     /// Each destination in two spellings: with its escapes decoded, and with only spaces, control and non-ASCII bytes
     /// escaped again. Spellings without the query come first, starting with the decoded normal form without
     /// `;parameters`, from which parts are captured.
@@ -56,7 +58,9 @@ pub(super) struct Readings {
 pub(super) fn readings(target: &[u8]) -> Option<Readings> {
     let (origin, rest) = split_origin(target)?;
     let mut readings = readings_of_path(rest)?;
-    for reading in readings.destinations.iter_mut().chain(&mut readings.spellings) {
+    for reading in
+        readings.destinations.iter_mut().chain(&mut readings.unresolved).chain(&mut readings.spellings)
+    {
         reading.splice(..0, origin.iter().copied());
     }
     Some(readings)
@@ -66,17 +70,24 @@ fn readings_of_path(target: &[u8]) -> Option<Readings> {
     let (path, query) = split_query(target);
     let ambiguous = |pair: &[u8]| matches!(pair, [_, b'%' | b';' | b'\\' | 0x80..] | b"..");
     if !path.windows(2).any(ambiguous) {
-        let alone = || Readings { destinations: Vec::new(), spellings: vec![remove_dot_segments(path)] };
+        let alone = || Readings {
+            destinations: Vec::new(),
+            unresolved: None,
+            spellings: vec![remove_dot_segments(path)],
+        };
         return (!query.is_empty()).then(alone);
     }
     let plain = decode(path, is_unreserved);
     let slashed = decode(&plain, |byte| byte == b'/');
     let (servlet, whatwg) = (without_parameters(&plain), resolve_as_whatwg(&plain));
-    let mut destinations = [servlet, plain, slashed, whatwg].map(|path| remove_dot_segments(&path)).to_vec();
+    let mut destinations =
+        [&servlet, &plain, &slashed, &whatwg].map(|path| remove_dot_segments(path)).to_vec();
     destinations.dedup();
     let decoded = destinations.iter().map(|path| decode_segments(path));
     let mut spellings: Vec<_> = decoded.flat_map(|path| [path.clone(), encode(&path)]).collect();
     spellings.dedup();
+    let unresolved =
+        plain.split(|byte| *byte == b'/').any(|segment| segment == b"..").then(|| [&plain, query].concat());
     if !query.is_empty() {
         let with_query =
             |paths: &[Vec<u8>]| paths.iter().map(|path| [path, query].concat()).collect::<Vec<_>>();
@@ -84,7 +95,7 @@ fn readings_of_path(target: &[u8]) -> Option<Readings> {
         spellings.extend(destinations.iter().cloned().chain(whole));
         destinations = with_query(&destinations);
     }
-    Some(Readings { destinations, spellings })
+    Some(Readings { destinations, unresolved, spellings })
 }
 
 /// Decodes all escapes that leave the segments as they are.

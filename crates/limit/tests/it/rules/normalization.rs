@@ -138,6 +138,11 @@ fn a_spelling_cannot_claim_an_exemption() {
     for path in ["/static/..%2Flogin", "/static/%2F/../login", "/static/..;/login", "/search/..%2Fstatic/x"] {
         assert_eq!(names(&book, &[("path", path)]), "a 1/s", "{path}");
     }
+    // Most frameworks route these to `/search/*`.
+    for path in ["/search/../static/x", "/search/%2e%2E/static/x", "/search/../static/x?q=1"] {
+        assert_eq!(names(&book, &[("path", path)]), "a 1/s", "{path}");
+    }
+    assert_eq!(names(&book, &[("path", "/static/a/../b")]), "");
     assert_eq!(names(&book, &[("path", "/static/a%20b%2Fc")]), "");
     assert_eq!(names(&book, &[("path", "//static/x")]), "");
 }
