@@ -146,6 +146,8 @@ fn lint_notes_a_share_of_less_than_one_token() {
             &["rules", "lint", &file(&folder, "rules.yaml", &rules)],
             "less than one token; lower edges",
         );
+        let shaper = rules.replace("100/s", "9000/s, algorithm: shaper, queue: 900");
+        check_ok(&["rules", "lint", &file(&folder, "rules.yaml", &shaper)], "a shaper has no reserve");
     }
     let rule = "{ name: x, limit: 5/s, on_unavailable: local, max_overshoot: 0.5, edges: 2 }";
     let rules = file(&folder, "rules.yaml", &format!("domain: web\nlimits: [{rule}]"));

@@ -248,8 +248,8 @@ fn describe_reserve(matched: &Matched) -> Option<String> {
             describe(matched.owner())
         )),
         None if rule.on_unavailable == OnUnavailable::Local => Some(format!(
-            "nothing: the share of each of {} sidecars is less than one token, so local {}",
-            rule.edges,
+            "nothing: {}, so local {}",
+            super::notes::why_no_reserve(rule, &matched.limit, None),
             super::notes::without_reserve(rule, &matched.limit)
         )),
         None => None,

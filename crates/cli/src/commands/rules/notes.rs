@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leasehold_limit::Limit;
 use leasehold_limit::rules::{Domain, OnUnavailable, Rule, is_unlimited};
+use leasehold_limit::{Algorithm, Limit};
 use leasehold_model::Nanos;
 
 use super::fields::{self, Values};
@@ -28,13 +28,21 @@ pub(super) fn without_reserve(rule: &Rule, limit: &Limit) -> &'static str {
     }
 }
 
+/// Why `limit` has no reserve. The remedy for a small share is to raise `field`, if there is one.
+pub(super) fn why_no_reserve(rule: &Rule, limit: &Limit, field: Option<&str>) -> String {
+    if matches!(limit.algorithm(), Algorithm::Shaper { .. }) {
+        return "a shaper has no reserve".to_owned();
+    }
+    let remedy = field.map(|field| format!("; lower edges, or raise {field}")).unwrap_or_default();
+    format!("the share of each of {} sidecars is less than one token{remedy}", rule.edges)
+}
+
 fn no_reserve(rule: &Rule) -> Option<String> {
     (rule.on_unavailable == OnUnavailable::Local && rule.escrow.is_none()).then(|| {
         format!(
-            "on_unavailable: local {} here, because the share of each of {} sidecars is less than one token; \
-             lower edges, or raise local_share",
+            "on_unavailable: local {} here, because {}",
             without_reserve(rule, &rule.limit),
-            rule.edges
+            why_no_reserve(rule, &rule.limit, Some("local_share"))
         )
     })
 }
@@ -42,9 +50,8 @@ fn no_reserve(rule: &Rule) -> Option<String> {
 fn no_overshoot(rule: &Rule) -> Option<String> {
     rule.overshoot()?.scale(&rule.limit).is_none().then(|| {
         format!(
-            "max_overshoot has no effect here, because the share of each of {} sidecars is less than one token; \
-             lower edges, or raise max_overshoot",
-            rule.edges
+            "max_overshoot has no effect here, because {}",
+            why_no_reserve(rule, &rule.limit, Some("max_overshoot"))
         )
     })
 }
