@@ -5,7 +5,7 @@
 //!
 //! Invariant: a peer's credit expires with the usage that it removed at its sender.
 
-use leasehold_limit::{Algorithm, Limit, State};
+use leasehold_limit::{Algorithm, Limit, Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::codec::codec;
@@ -91,6 +91,20 @@ impl Shard {
             }
             usage.units - rest
         })
+    }
+}
+
+/// Credits a counter without leases. One that slides gives up only usage of that date or older: the rest would otherwise expire too.
+pub(super) fn credit_no_newer_usage(limit: &Limit, state: &mut State, usage: Usage, at: Stamp) {
+    if !slides(limit) {
+        limit.perform(Operation::Refund, state, at, TokenRequest::exactly(usage.units), Outstanding::NONE);
+        return;
+    }
+    let (mut rest, expiry) = (usage.units, limit.charge_expiry(1, usage.at));
+    for (date, _) in limit.charges(state, at, 0).into_iter().rev() {
+        if rest > 0 && limit.charge_expiry(1, date) <= expiry {
+            rest -= limit.refund(state, at, rest, date);
+        }
     }
 }
 

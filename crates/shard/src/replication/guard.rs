@@ -13,16 +13,18 @@ use std::borrow::Cow;
 use std::mem::discriminant;
 use std::sync::Arc;
 
-use leasehold_limit::{Limit, Operation, Outstanding, State, TokenRequest};
+use leasehold_limit::{Limit, State, TokenRequest};
 use leasehold_model::{Nanos, Stamp};
 
 use self::side::Side;
 use super::claim::{Claim, OwnClaim, usable_until};
 use super::codec::codec;
+use super::dated_credit::{Usage, credit_no_newer_usage};
 use super::event::{Change, Charge, Event};
 use super::import::is_delayed;
 use super::link::Link;
 use crate::LimitSpec;
+use crate::carried::has_same_windows;
 
 /// Regions that have not acknowledged an event after this long are left out of its counter's side. It outlasts an election.
 const ACK_TIMEOUT: Nanos = Nanos::from_secs(2);
@@ -174,9 +176,12 @@ impl Guard {
         self.unstable_events.iter().filter(move |events| !self.is_stable(events, context))
     }
 
+    /// Those of an excluded region come out of its own part, so the members of a side need not all have them.
     pub(super) fn is_stable(&self, events: &UnstableEvents, context: GuardContext<'_>) -> bool {
         let lacking = context.lacking(events.origin, events.version);
-        lacking == 0 || (lacking & !self.excluded() == 0 && self.dissenters(context.own_region) == 0)
+        lacking == 0
+            || self.is_excluded(events.origin)
+            || (lacking & !self.excluded() == 0 && self.dissenters(context.own_region) == 0)
     }
 
     /// Notes an event of any region, this one included.
@@ -230,8 +235,8 @@ impl Guard {
                 }
             }
             (&Change::Credit { units, reserved_at, .. }, Some(side)) => {
-                let units = TokenRequest::exactly(as_charged(units, reserved_at, side));
-                limit.perform(Operation::Refund, &mut side.counter, at, units, Outstanding::NONE);
+                let units = as_charged(units, reserved_at, side);
+                credit_no_newer_usage(limit, &mut side.counter, Usage { at: event.at, units }, at);
                 return;
             }
             // Undoes the charge of a request that another shard refused, or a part of a reservation.
@@ -266,6 +271,14 @@ impl Guard {
             guard.to_mut().set_spec(&Arc::new(spec.clone()), at);
         }
         guard
+    }
+
+    /// Whether `spec` is another caller's limit, under which its side could forget usage.
+    pub(super) fn may_lose_usage_under(&self, spec: &LimitSpec) -> bool {
+        let (old, new) = (&self.spec.limit, &spec.limit);
+        self.side.is_some()
+            && spec.version == self.spec.version
+            && (new.cap() < old.cap() || new.n() < old.n() || !has_same_windows(old, new))
     }
 
     /// Follows a change of rules.

@@ -134,8 +134,8 @@ impl Shard {
                 0,
                 at,
             );
-            // A strict counter's guard keeps a second counter during a partition, which is credited too.
-            self.record_in_guard(region, &credit_event(key, &spec, units, at));
+            let usage = if has_dates { bounded(&usage) } else { vec![Usage { at, units }] };
+            self.credit_side(region, key, &spec, &usage);
             let received_count = self.replication.links.iter().map(|link| link.received_count).collect();
             self.export(key, &spec, at, Change::Reset { total, id, received_count, removed, run_starts });
         } else if let Some(until) = self.takeovers_charged_until()
@@ -231,7 +231,6 @@ impl Shard {
     /// Credits the `units` of a total that no earlier event has cleared here. Concurrent resets have the oldest usage in common,
     /// so those are the newest that this one removed.
     fn credit_reset(&mut self, from: usize, event: &Event, units: u64, at: Stamp) {
-        self.record_in_guard(from, &credit_event(event.key, &event.spec, units, event.at));
         let (removed, run_starts): (&[_], &[_]) =
             if let Change::Reset { removed, run_starts, .. } = &event.change {
                 (removed, run_starts)
@@ -246,7 +245,16 @@ impl Shard {
         if usage.is_empty() {
             usage.push(Usage { at: event.at, units });
         }
+        self.credit_side(from, event.key, &event.spec, &usage);
         self.import_credit(event.key, &event.spec, &usage, Nanos::ZERO, at);
+    }
+
+    /// A strict counter's guard keeps a second counter during a partition, which a reset credits too.
+    fn credit_side(&mut self, origin: usize, key: Key, spec: &Arc<LimitSpec>, removed: &[Usage]) {
+        for &Usage { at, units } in removed {
+            let event = Event { key, spec: Arc::clone(spec), version: 0, at, change: Change::credit(units) };
+            self.record_in_guard(origin, &event);
+        }
     }
 
     /// Whether `peer` may have sent `event` without having received this region's lockout of its key.
@@ -318,8 +326,4 @@ fn at_most(units: u64, total: u128) -> u64 {
 
 fn saturate(units: i128) -> u64 {
     u64::try_from(units.max(0)).unwrap_or(u64::MAX)
-}
-
-fn credit_event(key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) -> Event {
-    Event { key, spec: Arc::clone(spec), version: 0, at, change: Change::credit(units) }
 }

@@ -68,6 +68,9 @@ pub struct Streams {
     has_new_input: bool,
 }
 
+/// For this long after a frame has come in time, a late one says nothing about its sender's clock.
+const CLOCK_TRUSTED_FOR: Nanos = Nanos::from_secs(60);
+
 /// What was last sent to one peer.
 #[derive(Clone, Debug, Default)]
 struct Sender {
@@ -80,16 +83,23 @@ struct Sender {
     /// After a timeout, one frame is repeated until the peer answers.
     is_probing: bool,
     owes_reply: bool,
+    clock_trusted_until: Stamp,
 }
 
 impl Streams {
     /// Queues a peer's frame for the next entry.
     pub fn receive(&mut self, shard: &Shard, mut frame: Frame, at: Stamp) {
-        if frame.sent_at.since(at) > AHEAD_MAX || at.since(frame.sent_at) > BEHIND_MAX {
-            frame.shift_timestamps(at);
-        }
         let replication = &shard.replication;
         self.follow(replication);
+        let (is_ahead, is_behind) =
+            (frame.sent_at.since(at) > AHEAD_MAX, at.since(frame.sent_at) > BEHIND_MAX);
+        let sender = self.senders.get_mut(frame.from_region);
+        if is_ahead || is_behind {
+            let has_stalled = is_behind && sender.is_some_and(|sender| at < sender.clock_trusted_until);
+            frame.shift_timestamps(at, has_stalled);
+        } else if let Some(sender) = sender {
+            sender.clock_trusted_until = at.after(CLOCK_TRUSTED_FOR);
+        }
         self.has_new_input = true;
         let mut due = at;
         if replication.is_from_peer(&frame) {

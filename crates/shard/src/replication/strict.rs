@@ -141,7 +141,11 @@ impl Shard {
 
     /// Records that a pending request waits for a claim, or no longer does.
     pub(super) fn note_claim_request(&mut self, key: Key, request: &ClaimRequest, at: Stamp) {
-        self.with_guard(key, &request.spec, at, |guard, _| match request.units {
+        // It has charged nothing, so it must not convert the counter of a side at a loss.
+        let guard =
+            self.replication.guards.get(&key).filter(|guard| guard.may_lose_usage_under(&request.spec));
+        let spec = Arc::clone(guard.map_or(&request.spec, |guard| &guard.spec));
+        self.with_guard(key, &spec, at, |guard, _| match request.units {
             0 => guard.own_claim.end_wait(),
             units => guard.own_claim.wait_for(units, at),
         });
@@ -181,6 +185,14 @@ impl Shard {
         self.replication.guards_to_update.remove(&key);
         self.replication.waiting_guards.remove(&key);
         let Some(mut guard) = self.replication.guards.remove(&key) else { return };
+        // A node that lags behind the rules may have created it.
+        if let Some(counter) = self.table.get(key)
+            && let stored = &self.limits.get(counter.limit).spec
+            && stored.version > guard.spec.version
+            && stored.limit.is_strict()
+        {
+            guard.set_spec(&Arc::new(stored.clone()), at);
+        }
         let spec = Arc::clone(&guard.spec);
         let (context, peek) = self.guard_context(key, &spec, at);
         guard.apply_acks_and_timeouts(context, || self.read_counter(key, &spec, at));

@@ -26,6 +26,7 @@ const YEAR: u64 = 365 * 86_400;
 struct Peers {
     key: Key,
     limit: Limit,
+    version: RulesVersion,
     shards: Vec<(Shard, Streams)>,
     /// Frames on their way, at `from * regions + to`.
     links: Vec<VecDeque<Frame>>,
@@ -41,6 +42,7 @@ impl Peers {
         let shards = (0..regions).map(|_| (Shard::new(Bounds::default()), Streams::default())).collect();
         Self {
             limit,
+            version: RulesVersion(1),
             key: KEY,
             shards,
             links: vec![VecDeque::new(); regions * regions],
@@ -78,7 +80,7 @@ impl Peers {
 
     fn spec(&self, operation: Operation) -> LimitSpec {
         let limit = self.limit.clone().with_operation(operation);
-        LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit }
+        LimitSpec { tenant: TenantId(1), version: self.version, since: Stamp::ZERO, limit }
     }
 
     /// As [`Self::perform`], under a caller's request id.

@@ -118,8 +118,26 @@ impl Guard {
             .unstable_events
             .iter()
             .take_while(|events| context.at.since(events.applied_at) >= ACK_TIMEOUT);
-        let lacking = overdue.fold(0, |set, events| set | context.lacking(events.origin, events.version));
-        (lacking & !self.excluded()) | dissenters
+        overdue.fold(dissenters, |set, events| set | self.blamed_for(events, context))
+    }
+
+    /// The members to exclude for overdue events. If another region's have not reached a third, either can be the one that is
+    /// lost. A sender that is not announces whom it has excluded.
+    fn blamed_for(&self, events: &UnstableEvents, context: GuardContext<'_>) -> Regions {
+        let (origin, lacking) =
+            (events.origin, context.lacking(events.origin, events.version) & !self.excluded());
+        let announced = self.claims[origin].claim.excluded;
+        if lacking == 0 || self.is_excluded(origin) {
+            0
+        } else if origin == context.own_region {
+            lacking
+        } else if announced >> context.own_region & 1 == 0 && lacking & announced != 0 {
+            lacking & announced
+        } else if context.at.since(events.applied_at) >= AGREEMENT_TIMEOUT {
+            1 << origin
+        } else {
+            0
+        }
     }
 
     pub(super) fn exclude<'a>(

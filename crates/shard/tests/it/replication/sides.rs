@@ -1,6 +1,10 @@
 //! What a region gets of a strict limit while it is cut off.
 
+use leasehold_shard::Reset;
+
 use super::*;
+
+const NO_LINKS: fn(usize, usize) -> bool = |_, _| false;
 
 impl Peers {
     /// Changes the limit, as a caller's own does.
@@ -28,7 +32,7 @@ fn a_side_decides_the_first_request_under_a_new_limit_by_that_limit() {
                 for region in 0..3 {
                     peers.check(region, cost);
                 }
-                peers.rounds(100, |_, _| false);
+                peers.rounds(100, NO_LINKS);
             };
             check_everywhere(&mut peers, 1);
             peers.set_limit(new);
@@ -57,9 +61,9 @@ fn a_backlog_withdraws_no_claim_ahead_of_the_charge_that_spent_it() {
         }
         (peers.key, peers.limit) = (key, strict);
         peers.check(0, 600);
-        peers.rounds(200, |_, _| false);
+        peers.rounds(200, NO_LINKS);
         peers.check(0, 1);
-        peers.rounds(20, |_, _| false);
+        peers.rounds(20, NO_LINKS);
 
         // A check would start a side, so the other region asks only once it seems to have room.
         for _ in 0..80 {
@@ -75,9 +79,8 @@ fn a_backlog_withdraws_no_claim_ahead_of_the_charge_that_spent_it() {
 
 #[test]
 fn checks_that_are_rolled_back_as_a_partition_begins_take_nothing_from_a_side() {
-    let alone: fn(usize, usize) -> bool = |_, _| false;
     let in_a_pair: fn(usize, usize) -> bool = |from, to| from != 2 && to != 2;
-    for (is_up, caller, part) in [(alone, 0, 300), (in_a_pair, 0, 600), (in_a_pair, 1, 600)] {
+    for (is_up, caller, part) in [(NO_LINKS, 0, 300), (in_a_pair, 0, 600), (in_a_pair, 1, 600)] {
         for (limit, (checks, cost)) in yearly_limits(900).into_iter().zip([(1, 300), (30, 20)].repeat(2)) {
             let mut peers = Peers::new(3, limit, Consistency::Strict);
             for _ in 0..checks {
@@ -91,6 +94,169 @@ fn checks_that_are_rolled_back_as_a_partition_begins_take_nothing_from_a_side() 
 
             // A bucket does not get back the fraction of a token that it has refilled.
             assert!((part - 1..=part).contains(&peers.total()), "{}: {:?}", peers.total(), peers.limit);
+        }
+    }
+}
+
+#[test]
+fn the_survivors_share_one_side_if_only_some_have_a_lost_regions_last_charge() {
+    for seed in 0..if is_nightly() { 2_000 } else { 60 } {
+        let mut below = seeded_draws(seed);
+        let mut index = |bound: usize| usize::try_from(below(bound as u64)).expect("small");
+        let (regions, limit) = (3 + index(2), yearly_limits(900)[index(4)].clone());
+        let mut peers = Peers::new(regions, limit, Consistency::Strict);
+        let (informed, caller, other_caller) =
+            (1 + index(regions - 1), 1 + index(regions - 1), index(regions));
+        let is_up = |from, to| from != 0 && to != 0;
+        peers.check(0, 3);
+        peers.round(|from, to| is_up(from, to) || (from, to) == (0, informed));
+        peers.rounds([0, 30, 60, 200][index(4)], is_up);
+        peers.check(other_caller, 1);
+
+        peers.use_up(caller, is_up);
+
+        let (admitted, part) = (peers.total() - 4, 900 * (regions as u64 - 1) / regions as u64);
+        assert!((part - 10..=part).contains(&admitted), "seed {seed}: {admitted} of {part}");
+    }
+}
+
+#[test]
+fn a_late_credit_frees_no_newer_usage_of_a_side() {
+    for (algorithm, credited_after) in [(Algorithm::SlidingLog, 780), (Algorithm::SlidingCounter, 1_150)] {
+        for is_reset in [false, true] {
+            let mut peers = Peers::new(2, limit(algorithm.clone(), 900, 60), Consistency::Strict);
+            for _ in 0..20 {
+                peers.check(0, 20);
+                peers.round(|_, _| true);
+            }
+            peers.admitted.clear();
+            peers.rounds(credited_after - 20, |_, _| true);
+            if is_reset {
+                let commands = vec![Command::Reset(Reset { keys: vec![KEY] })];
+                peers.commit(0, Batch { commands, ..Batch::default() });
+            } else {
+                peers.perform(0, Operation::Refund, 400);
+            }
+            peers.rounds(40, NO_LINKS);
+            peers.use_up(1, NO_LINKS);
+
+            peers.rounds(20, |from, _| from == 0);
+
+            for region in [1, 1, 0] {
+                peers.use_up(region, NO_LINKS);
+            }
+            assert!(peers.is_within_limit(), "{algorithm:?}, {is_reset}: {}", peers.total());
+        }
+    }
+}
+
+#[test]
+fn a_reset_within_a_side_reaches_its_other_member() {
+    let in_a_pair = |from, to| from != 2 && to != 2;
+    for limit in yearly_limits(900) {
+        let mut peers = Peers::new(3, limit, Consistency::Strict);
+        peers.use_up(0, |_, _| true);
+        peers.perform(0, Operation::Refund, 3);
+        peers.rounds(200, |_, _| true);
+        peers.check(0, 1);
+        peers.rounds(100, in_a_pair);
+        peers.commit(
+            0,
+            Batch { commands: vec![Command::Reset(Reset { keys: vec![KEY] })], ..Batch::default() },
+        );
+        peers.admitted.clear();
+
+        peers.use_up(1, in_a_pair);
+
+        assert!((590..=600).contains(&peers.total()), "{}: {:?}", peers.total(), peers.limit);
+    }
+}
+
+#[test]
+fn a_side_begins_under_its_counters_limit_although_a_node_lags_behind_the_rules() {
+    let [old, ..] = yearly_limits(300);
+    let [new, ..] = yearly_limits(900);
+    let mut peers = Peers::new(3, new.clone(), Consistency::Strict);
+    peers.version = RulesVersion(2);
+    while peers.total() < 600 {
+        peers.check(0, 10);
+        peers.round(|_, _| true);
+    }
+    peers.rounds(400, |_, _| true);
+    for (limit, version, cost) in [(old, 1, 1), (new, 2, 0)] {
+        peers.set_limit(limit);
+        peers.version = RulesVersion(version);
+        peers.check(1, cost);
+    }
+    peers.round(|from, _| from == 1);
+    peers.rounds(100, NO_LINKS);
+
+    (0..3).for_each(|region| peers.use_up(region, NO_LINKS));
+
+    assert!((890..=900).contains(&peers.total()), "{}", peers.total());
+}
+
+#[test]
+fn a_refused_request_under_a_callers_limit_frees_nothing_of_a_side() {
+    for (algorithm, lower) in algorithms(900).into_iter().zip(algorithms(400)) {
+        let own = limit(algorithm.clone(), 900, YEAR);
+        for (sent, cost) in [(limit(lower, 400, YEAR), 50), (limit(algorithm.clone(), 900, 2), 301)] {
+            let mut peers = Peers::new(3, own.clone(), Consistency::Strict);
+            (0..3).for_each(|region| peers.use_up(region, NO_LINKS));
+            peers.set_limit(sent);
+            peers.check(0, cost);
+            peers.rounds(200, NO_LINKS);
+            peers.set_limit(own.clone());
+
+            peers.use_up(0, NO_LINKS);
+
+            assert_eq!(peers.total(), 900, "{algorithm:?}");
+        }
+    }
+}
+
+#[test]
+fn a_side_claims_under_a_callers_higher_limit() {
+    let in_a_pair = |from, to| from != 2 && to != 2;
+    for (old, new) in yearly_limits(90).into_iter().zip(yearly_limits(900)) {
+        let mut peers = Peers::new(3, old, Consistency::Strict);
+        peers.use_up(0, in_a_pair);
+        peers.set_limit(new);
+
+        peers.rounds(4, in_a_pair);
+        for _ in 0..10 {
+            peers.check(0, 400);
+            peers.round(in_a_pair);
+        }
+
+        assert_eq!(peers.total(), 460, "{:?}", peers.limit);
+    }
+}
+
+#[test]
+fn a_stalled_frame_credits_no_later_window() {
+    for algorithm in [Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingCounter] {
+        for credit in [Operation::Refund, Operation::Settle { hold: 8, cost: 0 }] {
+            let mut peers = Peers::new(2, limit(algorithm.clone(), 900, 60), Consistency::Strict);
+            peers.pass(58_000);
+            peers.reserve(0, 200);
+            peers.rounds(10, |_, _| true);
+            peers.pass(50);
+            peers.perform(0, credit, 200);
+            let stalled = std::mem::take(&mut peers.links[1]);
+            peers.rounds(10, NO_LINKS);
+
+            for round in 0..160 {
+                if round == 60 {
+                    peers.links[1].clone_from(&stalled);
+                    peers.deliver(1);
+                }
+                peers.check(0, 10);
+                peers.check(1, 10);
+                peers.round(NO_LINKS);
+            }
+
+            assert!(peers.is_within_limit(), "{algorithm:?}, {credit:?}: {}", peers.total());
         }
     }
 }
