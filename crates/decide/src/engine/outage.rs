@@ -84,7 +84,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             planner.request.request_id.is_some()
                 || !self.authority.decides_locally(demand, plan.limits(), plan.terms())
         };
-        // These do not wait for usage.
+        // A check whose owner is up does not wait for that usage.
         let is_reachable_check = |demand: &Demand| {
             !demand.operation(plan.limits()).is_unconditional() && !demand.ask.is_peek() && !is_open(&demand)
         };

@@ -34,8 +34,8 @@ impl Plan {
         self.part_of = Some(whole.as_preview().digest(&whole.limits));
     }
 
-    /// Its reports and refunds, without a proxy's refunds under rules that do not fail open. No check is charged in an outage,
-    /// so those would credit earlier usage, and exceed a limit that has to hold.
+    /// Its reports and refunds, without refunds of checks under rules that do not fail open. No check is charged in an outage,
+    /// so those would credit earlier usage and let a key exceed its limit.
     pub(crate) fn usage_to_send_in_outage(&self) -> impl Iterator<Item = &Demand> {
         let demands = self.demands.iter().zip(&self.answer_positions).filter(|(demand, position)| {
             let (operation, rule) = (demand.operation(&self.limits), &self.answer_at(**position).rule);

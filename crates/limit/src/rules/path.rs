@@ -3,9 +3,9 @@
 //! Invariant: normalizing twice changes nothing. Reserved characters stay encoded, and the query is kept.
 //!
 //! Servers disagree on the rest. nginx routes `%2F` as a slash, servlet containers drop
-//! `;parameters`, WHATWG parsers take a backslash as a slash, and most frameworks route `..` as any other segment. A path that contains any of these
-//! has several *readings*, or interpretations. Callers disagree on the query: Envoy sends it as
-//! part of `:path`. So the path alone is a reading too.
+//! `;parameters`, WHATWG parsers take a backslash as a slash, and most frameworks do not resolve `..`.
+//! A path that contains any of these has several *readings*, or interpretations. Callers disagree on
+//! the query: Envoy sends it as part of `:path`. So the path alone is a reading too.
 
 /// Whether an attribute holds a URL path, going by the end of its name: `path`, `:path`, `request_uri`, `fullUrl`.
 pub(super) fn is_path_name(name: &str) -> bool {
