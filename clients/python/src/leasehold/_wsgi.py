@@ -31,10 +31,7 @@ def run_and_settle(
             finish(None)
 
     def finish(error: BaseException | None) -> None:
-        for admission in admissions:
-            if isinstance(error, Exception):
-                client._run(gate.respond(admission, 500))
-            client._run(gate.finish(admission))
+        settle(client, gate, admissions, error)
 
     try:
         body = app(start)
@@ -43,6 +40,13 @@ def run_and_settle(
         raise
     # A wrapper keeps the server from using sendfile.
     return _Body(body, sending, finish) if any(admission.hold for admission in admissions) else body
+
+
+def settle(client: Client, gate: Gate[R], admissions: Iterable[Admission], error: BaseException | None) -> None:
+    for admission in admissions:
+        if isinstance(error, Exception):
+            client._run(gate.respond(admission, 500))
+        client._run(gate.finish(admission))
 
 
 class _Body:

@@ -1,15 +1,14 @@
 """Rate limits for a Flask application or blueprint."""
 
 from collections.abc import Iterable
-from functools import partial
 from typing import Any, Unpack
 from wsgiref.types import StartResponse, WSGIEnvironment
 
 from flask import Blueprint, Flask, Request, Response, after_this_request, request
 
 from ._client import Client
-from ._middleware import Gate, Incoming, Options, with_braces
-from ._wsgi import run_and_settle
+from ._middleware import Admission, Gate, Incoming, Options, with_braces
+from ._wsgi import run_and_settle, settle
 
 __all__ = ["rate_limit"]
 
@@ -24,7 +23,17 @@ def rate_limit(app: Flask | Blueprint, client: Client, **options: Unpack[Options
         inner = application.wsgi_app
 
         def wsgi_app(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
-            return run_and_settle(partial(inner, environ), start_response, client, gate, environ.setdefault(key, []))
+            admissions: list[Admission] = []
+
+            def run(start: StartResponse) -> Any:
+                # Emptied in place, because a copy of the environ can outlive this call.
+                running = environ[key] = [admissions]
+                try:
+                    return inner(environ, start)
+                finally:
+                    running.clear()
+
+            return run_and_settle(run, start_response, client, gate, admissions)
 
         application.wsgi_app = wsgi_app
 
@@ -41,7 +50,8 @@ def rate_limit(app: Flask | Blueprint, client: Client, **options: Unpack[Options
         if admission.refusal:
             return Response(admission.refusal, admission.status, admission.headers)
         admission.upgrades_unseen = bool(request.url_rule and request.url_rule.websocket)
-        request.environ.setdefault(key, []).append(admission)
+        running = request.environ.get(key)
+        (running[0] if running else vars(request).setdefault(key, [])).append(admission)
 
         @after_this_request
         def respond(response: Response) -> Response:
@@ -50,3 +60,7 @@ def rate_limit(app: Flask | Blueprint, client: Client, **options: Unpack[Options
             return response
 
         return None
+
+    @app.teardown_request
+    def settle_outside_wsgi_app(error: BaseException | None) -> None:
+        settle(client, gate, vars(request).pop(key, ()), error)
