@@ -17,8 +17,6 @@ from ._middleware import Admission, Gate, Incoming, with_braces
 
 __all__ = ["RateLimitMiddleware"]
 
-_ADMISSION = "leasehold.admission"
-
 
 class RateLimitMiddleware:
     """Checks each request just before its view, when the route and `request.user` are known."""
@@ -30,16 +28,26 @@ class RateLimitMiddleware:
         self._get_response = get_response
         self._client: Client = options.pop("client")
         self._gate = Gate[HttpRequest](self._client, Client, options)
+        self._key = f"leasehold.admission.{id(self)}"
         # A request has its thread to itself, under ASGI too. The signal also covers a response that is never sent.
         self._thread = threading.local()
         request_finished.connect(self._request_finished)
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
-        response = self._get_response(request)
-        if _ADMISSION not in request.META:
-            # A request that reached no view, such as a 404, counts too.
-            response = self.process_view(request) or response
-        admission = request.META.pop(_ADMISSION)
+        # A subrequest is checked by itself, even if it has the META of its parent.
+        parent = {self._key: request.META.pop(self._key)} if self._key in request.META else {}
+        try:
+            response = self._get_response(request)
+            if self._key not in request.META:
+                # A request that reached no view, such as a 404, counts too.
+                response = self.process_view(request) or response
+        except BaseException:
+            if admission := request.META.get(self._key):
+                self._finish(admission)
+            raise
+        finally:
+            admission = request.META.pop(self._key, None)
+            request.META.update(parent)
         if admission and not admission.refusal:
             self._client._run(self._gate.respond(admission, response.status_code))
             for name, value in admission.headers_to_set(response.items()).items():
@@ -51,17 +59,22 @@ class RateLimitMiddleware:
         return response
 
     def process_view(self, request: HttpRequest, *_: object) -> HttpResponse | None:
+        # Inner middleware that retries calls this again.
+        admission = request.META.get(self._key) or self._admit(request)
+        if admission.refusal:
+            return HttpResponse(admission.refusal, status=admission.status, headers=dict(admission.headers))
+        return None
+
+    def _admit(self, request: HttpRequest) -> Admission:
         # If an option's function raises, __call__ must not run it again.
-        request.META[_ADMISSION] = None
+        request.META[self._key] = None
         path, route = _path_and_route(request)
         peer = None if has_lost_peer(getattr(request, "scope", {})) else request.META.get("REMOTE_ADDR", "")
         incoming = Incoming(request.method or "", path, route, peer, request.headers.get)
-        admission = request.META[_ADMISSION] = self._client._run(self._gate.admit(request, incoming))
-        if admission.refusal:
-            return HttpResponse(admission.refusal, status=admission.status, headers=dict(admission.headers))
+        admission = request.META[self._key] = self._client._run(self._gate.admit(request, incoming))
         if admission.hold:
             self._thread.admission = admission
-        return None
+        return admission
 
     def _finish_after_stream(self, admission: Admission, response: StreamingHttpResponse) -> None:
         """Under ASGI, Django sends no signal if a stream raises."""
@@ -81,9 +94,13 @@ class RateLimitMiddleware:
 
         content = response.streaming_content
         response.streaming_content = async_stream(content) if isinstance(content, AsyncIterable) else stream(content)
+        # Outer middleware that retries can discard a stream unread.
+        self._thread.streams = [admission, *(other for other in getattr(self._thread, "streams", ()) if other.hold)]
 
     def _request_finished(self, **_: object) -> None:
         if admission := vars(self._thread).pop("admission", None):
+            self._finish(admission)
+        for admission in vars(self._thread).pop("streams", ()):
             self._finish(admission)
 
     def _finish(self, admission: Admission) -> None:
