@@ -19,14 +19,18 @@ interface RouterConfig {
 /** Checks each request to the instance that registers it. */
 export const rateLimit: FastifyPluginAsync<PluginOptions> = async (app, { hook = "onRequest", ...options }) => {
   const gate = new Gate(options, pathAndRoute);
+  const admitted = new WeakSet<FastifyRequest>();
   // With a callback, a refused request cannot reach its handler, even if the end user disconnects meanwhile.
   const check: onRequestHookHandler = (request, reply, done) => {
+    // `reply.callNotFound` runs the `preHandler` hooks again.
+    if (admitted.has(request)) return done();
     gate
       .admit(request, reply.raw)
       .then(({ headers, refusal }) => {
         reply.headers(headersToSet(headers, reply));
-        if (refusal) reply.code(refusal.status).send(refusal.body);
-        else done();
+        if (refusal) return void reply.code(refusal.status).send(refusal.body);
+        admitted.add(request);
+        done();
       })
       .catch(done);
   };

@@ -75,3 +75,20 @@ for (const [route, first, same, other] of [
     assert.deepEqual(await statuses(app, [first, ...same, other], "paths"), [200, ...same.map(() => 429), 200]);
   });
 }
+
+test("a handler that calls the not-found handler is charged once", async () => {
+  const client = new Client({
+    addresses: String(process.argv[2]),
+    domain: "quotas",
+    onUnavailable: "deny",
+    timeoutMs: 60_000,
+  });
+  const attributes = { user: randomUUID() };
+  const app = fastify();
+  await app.register(rateLimit, { client, hook: "preHandler", attributes: () => attributes });
+  app.get("/", (_request, reply) => reply.callNotFound());
+  app.setNotFoundHandler((_request, reply) => reply.code(404).send());
+  assert.equal((await app.inject("/")).statusCode, 404);
+  const used = (await client.usage(attributes)).map((usage) => usage.used);
+  assert.deepEqual(used, [1, 0]);
+});
