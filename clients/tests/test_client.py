@@ -31,6 +31,22 @@ def test_null_is_absent(client: Subject) -> None:
     assert client.call(attributes={"user": None}) == {"status": 200, "degraded": False, "retry_ms": 0, "remaining": []}
 
 
+@pytest.mark.parametrize("client", ["python-sync", "python-async", "node"], indirect=True)
+@pytest.mark.parametrize("others", [{}, {"user": None}])
+def test_an_empty_list_is_absent(client: Subject, others: dict[str, None]) -> None:
+    decision = client.connect().call(attributes={"groups": [], **others})
+    assert (decision["status"], decision["remaining"]) == (200, [])
+
+
+@pytest.mark.parametrize("client", ["python-sync", "python-async"], indirect=True)
+def test_an_integer_of_any_size_counts_as_its_digits(client: Subject) -> None:
+    client.connect()
+    for number in (2**64 - 1, 2**64, 2**128, -(2**63), -(2**63) - 1):
+        client.call("reset", attributes={"user": number})
+        remaining = [client.call(attributes={"user": user})["remaining"] for user in (number, str(number))]
+        assert remaining == [[2], [1]], number
+
+
 def test_any_text_is_counted(client: Subject) -> None:
     client.connect()
     for text in ("é😀", '"\\\r\n\0', "\ud800", "x" * 10_000):

@@ -179,7 +179,7 @@ function checkValues(fields: object, prefix = ""): void {
 
 function encodeAttributes(attributes: Attributes): object {
   const pairs = Object.entries(attributes).flatMap(([name, values]) =>
-    [values].flat().map((value) => [name, text(name, value)]),
+    (Array.isArray(values) && values.length === 0 ? [null] : [values].flat()).map((value) => [name, text(name, value)]),
   );
   // Older servers reject null, so it is sent only if there is nothing else.
   const present = pairs.filter(([, value]) => value !== null);

@@ -8,7 +8,7 @@ from typing import Any, Literal, NamedTuple, Self
 from uuid import UUID
 
 Attributes = Mapping[str, str | int | bool | bytes | UUID | list[str] | None]
-"""What rules match and count by. An attribute whose value is None is absent, and a list gives it several values."""
+"""What rules match and count by. An attribute that is None or [] is absent, and a list gives it several values."""
 
 Limits = Mapping[str, str | int | Mapping[str, str | int] | None]
 """By the name of a rule with `caller_limit`: "10/s", {"limit": "10/s", "burst": 50}, slots, or None for its default."""
@@ -193,8 +193,9 @@ def lacks_only_slots(decision: Decision) -> bool:
 def encode(fields: Mapping[str, Any]) -> bytes:
     call = _present(fields)
     if "attributes" in call:
+        attributes = {name: _attribute(value) for name, value in call["attributes"].items()}
         # Older servers reject null, so it is sent only if there is nothing else.
-        attributes = call["attributes"] = _present(call["attributes"]) or call["attributes"]
+        attributes = call["attributes"] = _present(attributes) or attributes
         # Only a list of pairs can repeat a name.
         if any(isinstance(value, list) for value in attributes.values()):
             call["attributes"] = [
@@ -227,6 +228,15 @@ def decode(operation: str, status: int, headers: dict[str, str], content: bytes)
 
 def _present(values: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in values.items() if value is not None}
+
+
+def _attribute(value: object) -> object:
+    if isinstance(value, list):
+        return [_attribute(one) for one in value] or None
+    # The server counts an integer by its digits, but reads only 64 bits from a JSON number.
+    if isinstance(value, int) and not -(2**63) <= value < 2**64:
+        return str(int(value))
+    return value
 
 
 def _plain(value: object) -> object:
