@@ -99,7 +99,7 @@ type CallOption func(*call)
 func Cost(tokens int) CallOption { return func(c *call) { c.Cost = &tokens } }
 
 // RequestID makes retries of a check, reservation, report or refund idempotent.
-func RequestID(id string) CallOption { return func(c *call) { c.RequestID = id } }
+func RequestID(id string) CallOption { return func(c *call) { c.RequestID = asText(id) } }
 
 // Rule restricts a report, refund or reset to one rule.
 func Rule(name string) CallOption { return func(c *call) { c.Rule = name } }

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 )
 
 // Options configure middleware. The zero value is valid.
@@ -149,9 +148,9 @@ func (g *Gate) attributes(r *http.Request) Attributes {
 		"method":  strings.ToUpper(r.Method),
 		"path":    canonicalPath(r.URL),
 		"route":   route(g.options.Mux, r),
-		"host":    strings.ToLower(strings.TrimSuffix(host.ReplaceAllString(r.Host, "$1$2"), ".")),
+		"host":    strings.ToLower(strings.TrimSuffix(host.ReplaceAllString(asText(r.Host), "$1$2"), ".")),
 		"ip":      g.addresses.resolve(r),
-		"api_key": asText(r.Header.Get("X-Api-Key")),
+		"api_key": r.Header.Get("X-Api-Key"),
 	}
 	// ServeMux answers HEAD with the GET handler.
 	if attributes["method"] == http.MethodHead {
@@ -161,18 +160,6 @@ func (g *Gate) attributes(r *http.Request) Attributes {
 		maps.Copy(attributes, g.options.Attributes(r))
 	}
 	return attributes
-}
-
-// asText reads a header's bytes as UTF-8, or else as Latin-1. JSON would give all invalid bytes one spelling.
-func asText(header string) string {
-	if utf8.ValidString(header) {
-		return header
-	}
-	var text strings.Builder
-	for _, character := range []byte(header) {
-		text.WriteRune(rune(character))
-	}
-	return text.String()
 }
 
 // canonicalPath escapes each segment in one way, because ServeMux matches segments after decoding them.

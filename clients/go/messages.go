@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 )
 
 // The server's bound. It may close the connection on a larger body, which would look like an outage.
@@ -105,7 +106,7 @@ func (c call) about(domain string, attributes Attributes) call {
 	c.Attributes = make(map[string]any, len(attributes))
 	for name, value := range attributes {
 		if value != "" {
-			c.Attributes[name] = value
+			c.Attributes[name] = asText(value)
 		}
 	}
 	// Older servers reject null, so it is sent only if there is nothing else.
@@ -115,6 +116,18 @@ func (c call) about(domain string, attributes Attributes) call {
 		}
 	}
 	return c
+}
+
+// asText reads bytes as UTF-8, or else as Latin-1. JSON would give all invalid bytes one spelling.
+func asText(value string) string {
+	if utf8.ValidString(value) {
+		return value
+	}
+	var text strings.Builder
+	for _, character := range []byte(value) {
+		text.WriteRune(rune(character))
+	}
+	return text.String()
 }
 
 func (c call) encode() ([]byte, error) {

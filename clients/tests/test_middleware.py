@@ -150,6 +150,14 @@ def test_odd_hosts_and_keys_are_sent_as_the_server_would_read_them(app: Subject,
         assert relay.calls[-1].attributes["api_key"] == key
 
 
+@pytest.mark.parametrize("app", HTTP, indirect=True)
+def test_an_attribute_from_a_header_that_is_not_utf8_is_sent_as_latin1(app: Subject, relay: Relay) -> None:
+    app.connect(addresses=[relay.address]).serve()
+    for user in ("caf\xe9", "caf\xe8", "\xc3\xa9\xff"):
+        assert app.request(x_cost=0, x_user=user).status == 200
+        assert relay.calls[-1].attributes["user"] == user
+
+
 @pytest.mark.parametrize("app", ["flask", "wsgi"], indirect=True)
 def test_a_path_without_its_first_slash_is_limited(app: Subject) -> None:
     app.connect("routes").serve()

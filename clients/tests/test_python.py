@@ -218,6 +218,12 @@ def test_closing_does_not_wait_for_an_interrupted_settlement(relay: Relay) -> No
             process.kill()
 
 
+def test_escaped_bytes_that_are_not_utf8_are_sent_as_latin1(relay: Relay) -> None:
+    with Client(**options(relay.address, "basic")) as client:
+        client.peek({"user": b"caf\xe9".decode(errors="surrogateescape"), "groups": ["\xe9\udcff"]})
+    assert relay.calls[0].attributes == {"user": "caf\xe9", "groups": "\xc3\xa9\xff"}
+
+
 def test_a_timeout_either_works_or_is_rejected(node: str) -> None:
     assert Client(**options(node, "basic", 2_147_483)).check({"user": uuid4().hex})
     for timeout in (1e10, sys.maxsize):

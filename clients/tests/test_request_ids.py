@@ -20,6 +20,13 @@ def other(client: Subject, drivers: dict[str, Driver]) -> Subject:
     return subject
 
 
+@pytest.mark.parametrize("client", ["python-sync", "go"], indirect=True)
+def test_an_id_that_is_not_utf8_is_sent_as_latin1(client: Subject, relay: Relay) -> None:
+    suffix = {"request_id_bytes": [0xE9]} if client.target == "go" else {"request_id": client.user + "\udce9"}
+    client.connect(addresses=[relay.address]).call("check", **{"request_id": client.user, **suffix})
+    assert relay.calls[0].body["request_id"] == client.user + "\xe9"
+
+
 def expect_no_settlement(relay: Relay) -> None:
     time.sleep(0.2)
     assert "/v1/settle" not in [call.path for call in relay.calls]

@@ -41,6 +41,7 @@ type command struct {
 	TimeoutMs       time.Duration         `json:"timeout_ms"`
 	APIKey          string                `json:"api_key"`
 	RequestID       string                `json:"request_id"`
+	RequestIDBytes  []byte                `json:"request_id_bytes"`
 	MaxWaitMs       time.Duration         `json:"max_wait_ms"`
 	DeadlineMs      time.Duration         `json:"deadline_ms"`
 	TTLMs           time.Duration         `json:"ttl_ms"`
@@ -94,6 +95,7 @@ func answer(c command) (reply map[string]any) {
 }
 
 func run(ctx context.Context, c command) any {
+	c.RequestID += string(c.RequestIDBytes)
 	options := []leasehold.CallOption{
 		leasehold.Rule(c.Rule), leasehold.RequestID(c.RequestID), leasehold.MaxWait(c.MaxWaitMs * time.Millisecond),
 		leasehold.WithLimits(limits(c)),

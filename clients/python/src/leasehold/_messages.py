@@ -203,6 +203,8 @@ def encode(fields: Mapping[str, Any]) -> bytes:
                 for name, value in attributes.items()
                 for one in (value if isinstance(value, list) else [value])
             ]
+    if isinstance(call.get("request_id"), str):
+        call["request_id"] = unescaped(call["request_id"])
     if isinstance(call.get("limits"), Mapping):
         call["limits"] = _present(call["limits"])
     body = json.dumps(call, ensure_ascii=False, default=_plain).encode(errors="replace")
@@ -226,6 +228,18 @@ def decode(operation: str, status: int, headers: dict[str, str], content: bytes)
     raise RejectedError(status, detail)
 
 
+def unescaped(text: str) -> str:
+    """Reads text with `surrogateescape` bytes as Latin-1, as Go does. Otherwise each such byte would become "?"."""
+    try:
+        raw = text.encode(errors="surrogateescape")
+    except UnicodeEncodeError:
+        return text
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        return raw.decode("latin-1")
+
+
 def _present(values: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in values.items() if value is not None}
 
@@ -236,7 +250,7 @@ def _attribute(value: object) -> object:
     # The server counts an integer by its digits, but reads only 64 bits from a JSON number.
     if isinstance(value, int) and not -(2**63) <= value < 2**64:
         return str(int(value))
-    return value
+    return unescaped(value) if isinstance(value, str) else value
 
 
 def _plain(value: object) -> object:

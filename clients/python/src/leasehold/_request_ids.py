@@ -7,7 +7,7 @@ import random
 from collections import OrderedDict
 from hashlib import sha256
 
-from ._messages import Decision
+from ._messages import Decision, unescaped
 
 # The server's bound.
 ID_BYTES_MAX = 128
@@ -18,13 +18,13 @@ ADMITTED_MAX = 10_000
 def attempt_id(first_id: str | None, attempt: int) -> str | None:
     if not first_id or not attempt:
         return first_id
-    encoded, suffix = first_id.encode(errors="replace"), f"#{attempt}"
+    encoded, suffix = unescaped(first_id).encode(errors="replace"), f"#{attempt}"
     return (first_id if len(encoded) + len(suffix) <= ID_BYTES_MAX else sha256(encoded).hexdigest()) + suffix
 
 
 def jitter_of(sent_id: str | None) -> float:
     """From 0 to 1. It follows from the id, so that a retry of the whole call gets as far within the same wait."""
-    return sha256(sent_id.encode(errors="replace")).digest()[0] / 256 if sent_id else random.random()
+    return sha256(unescaped(sent_id).encode(errors="replace")).digest()[0] / 256 if sent_id else random.random()
 
 
 def needs_new_id(refusal: Decision) -> bool:
