@@ -316,14 +316,10 @@ impl Frame {
         self.events = Vec::new();
     }
 
-    /// Moves its timestamps as if it had been sent at `now`. If it `has_stalled`, its sender's clock is right. A strict limit's
-    /// credits then keep their dates, because they could credit later usage.
-    pub(super) fn shift_timestamps(&mut self, now: Stamp, has_stalled: bool) {
+    /// Moves its timestamps as if it had been sent at `now`.
+    pub(super) fn shift_timestamps(&mut self, now: Stamp) {
         let shift = |stamp: &mut Stamp| *stamp = now.before(self.sent_at.since(*stamp));
         for event in &mut self.events {
-            if has_stalled && event.spec.limit.is_strict() && event.credited_usage().is_some() {
-                continue;
-            }
             shift(&mut event.at);
             // Its `since` is a marker, and no time.
             if matches!(event.change, Change::Charge { charge } if charge.undoes_credit()) {
@@ -394,7 +390,7 @@ mod tests {
             wants_reply: false,
         };
 
-        frame.shift_timestamps(Stamp(130), false);
+        frame.shift_timestamps(Stamp(130));
 
         assert_eq!(frame.events, [charge_at(Stamp(120), Stamp::ZERO), charge_at(Stamp(120), Stamp(110))]);
     }

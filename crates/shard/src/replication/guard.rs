@@ -9,7 +9,6 @@
 
 mod side;
 
-use std::borrow::Cow;
 use std::mem::discriminant;
 use std::sync::Arc;
 
@@ -24,7 +23,6 @@ use super::event::{Change, Charge, Event};
 use super::import::is_delayed;
 use super::link::Link;
 use crate::LimitSpec;
-use crate::carried::has_same_windows;
 
 /// Regions that have not acknowledged an event after this long are left out of its counter's side. It outlasts an election.
 const ACK_TIMEOUT: Nanos = Nanos::from_secs(2);
@@ -37,6 +35,8 @@ pub(super) type Regions = u64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Guard {
     pub(super) spec: Arc<LimitSpec>,
+    /// When the numbers of `spec` last changed. A side refills under them from then on, even before it is converted.
+    spec_since: Stamp,
     /// The latest announcement of each region, this one included.
     pub(super) claims: Vec<AnnouncedClaim>,
     pub(super) own_claim: OwnClaim,
@@ -75,7 +75,7 @@ pub(super) struct UnstableEvents {
     excluded: Regions,
 }
 
-codec!(Guard { spec, claims, own_claim, unstable_events, side, overcounted_until });
+codec!(Guard { spec, spec_since, claims, own_claim, unstable_events, side, overcounted_until });
 codec!(AnnouncedClaim { claim, until, is_written_off });
 codec!(UnstableEvents {
     origin,
@@ -95,7 +95,9 @@ pub(super) struct GuardContext<'a> {
     pub(super) links: &'a [Link],
     pub(super) own_region: usize,
     pub(super) at: Stamp,
-    /// What the counter has left.
+    /// The limit that decides.
+    pub(super) limit: &'a Limit,
+    /// What the counter has left under it.
     pub(super) left: u64,
     /// Its units on leases in this region.
     pub(super) leased: u64,
@@ -124,6 +126,7 @@ impl Guard {
         let claims = vec![AnnouncedClaim::default(); regions];
         Self {
             spec,
+            spec_since: Stamp::ZERO,
             claims,
             own_claim: OwnClaim::default(),
             unstable_events: Vec::new(),
@@ -148,8 +151,13 @@ impl Guard {
     /// What the regions of this side have left together.
     pub(super) fn available(&self, context: GuardContext<'_>) -> u64 {
         let Some(side) = &self.side else { return context.left };
-        let left = self.spec.limit.decide(&side.counter, context.at, TokenRequest::PEEK).remaining;
-        let remainder = side.remainder_at(&self.spec.limit, context.at);
+        let since =
+            if context.limit.has_same_parameters(&self.spec.limit) { self.spec_since } else { context.at };
+        let left = context
+            .limit
+            .decide(&side.counter_under(context.limit, since), context.at, TokenRequest::PEEK)
+            .remaining;
+        let remainder = side.remainder_at(context.at);
         let parts = (u128::from(left) * u128::from(self.regions_on_side())).saturating_sub(remainder.into());
         saturate(parts / u128::from(self.regions())).saturating_sub(context.leased).min(context.left)
     }
@@ -188,6 +196,12 @@ impl Guard {
     pub(super) fn record_event(&mut self, (origin, own_region): (usize, usize), event: &Event, at: Stamp) {
         let mut noted =
             UnstableEvents { origin, version: event.version, applied_at: at, ..UnstableEvents::default() };
+        if let Some(side) = &mut self.side
+            && !matches!(event.change, Change::Claim { .. })
+            && event.spec == self.spec
+        {
+            side.convert(&self.spec, self.spec_since);
+        }
         let (regions_on_side, limit) = (self.regions_on_side(), &self.spec.limit);
         // Usage outside the side counts once, like that from before the partition.
         let weight = if self.is_excluded(origin) { regions_on_side } else { self.regions() };
@@ -236,13 +250,13 @@ impl Guard {
             }
             (&Change::Credit { units, reserved_at, .. }, Some(side)) => {
                 let units = as_charged(units, reserved_at, side);
-                credit_no_newer_usage(limit, &mut side.counter, Usage { at: event.at, units }, at);
+                credit_no_newer_usage(&side.spec.limit, &mut side.counter, Usage { at: event.at, units }, at);
                 return;
             }
             // Undoes the charge of a request that another shard refused, or a part of a reservation.
             (&Change::Rollback { units, charged_at }, Some(side)) => {
                 let units = as_charged(units, Some(charged_at), side);
-                limit.refund(&mut side.counter, at, units, charged_at);
+                side.spec.limit.refund(&mut side.counter, at, units, charged_at);
                 return;
             }
             _ => return,
@@ -264,40 +278,22 @@ impl Guard {
         }
     }
 
-    /// The guard as a request under `spec` finds it.
-    pub(super) fn under(&self, spec: &LimitSpec, at: Stamp) -> Cow<'_, Self> {
-        let mut guard = Cow::Borrowed(self);
-        if self.side.is_some() && !spec.limit.has_same_parameters(&self.spec.limit) {
-            guard.to_mut().set_spec(&Arc::new(spec.clone()), at);
-        }
-        guard
-    }
-
-    /// Whether `spec` is another caller's limit, under which its side could forget usage.
-    pub(super) fn may_lose_usage_under(&self, spec: &LimitSpec) -> bool {
-        let (old, new) = (&self.spec.limit, &spec.limit);
-        self.side.is_some()
-            && spec.version == self.spec.version
-            && (new.cap() < old.cap() || new.n() < old.n() || !has_same_windows(old, new))
-    }
-
-    /// Follows a change of rules.
+    /// Follows a change of rules, or a caller's limit.
     pub(super) fn set_spec(&mut self, spec: &Arc<LimitSpec>, at: Stamp) {
         if spec.version >= self.spec.version {
-            if let Some(side) =
-                self.side.as_mut().filter(|_| !spec.limit.has_same_parameters(&self.spec.limit))
-            {
-                spec.limit.carry_over(&self.spec.limit, &mut side.counter, at);
+            if !spec.limit.has_same_parameters(&self.spec.limit) {
+                self.spec_since = at;
             }
             self.spec = Arc::clone(spec);
+            self.side.iter_mut().for_each(|side| side.follow(spec, at));
         }
     }
 
-    /// Acts on acknowledgements and timeouts. `counter` reads the counter itself.
-    pub(super) fn apply_acks_and_timeouts<'a>(
+    /// Acts on acknowledgements and timeouts. `counter` reads the counter itself, as it is stored.
+    pub(super) fn apply_acks_and_timeouts(
         &mut self,
         context: GuardContext<'_>,
-        counter: impl FnOnce() -> (&'a Limit, State),
+        counter: impl FnOnce() -> (Arc<LimitSpec>, State),
     ) {
         let silent = self.silent(context);
         if silent != 0 {
@@ -346,7 +342,7 @@ impl Guard {
             && self.side.as_ref().is_none_or(|side| {
                 side.versions.len() == regions
                     && is_proper(side.excluded)
-                    && discriminant(&side.counter) == discriminant(&self.spec.limit.fresh())
+                    && discriminant(&side.counter) == discriminant(&side.spec.limit.fresh())
             })
     }
 

@@ -45,6 +45,9 @@ const AHEAD_MAX: Nanos = Nanos::from_millis(500);
 /// A frame that is further ahead, or further behind than this, is taken to have been sent just now.
 pub(super) const BEHIND_MAX: Nanos = Nanos::from_secs(2);
 
+/// For this long after a frame has come in time, a late one has only stalled. Redated, its credits would free later usage.
+const CLOCK_TRUSTED_FOR: Nanos = Nanos::from_secs(60);
+
 /// A limit is fast if it earns a token within this time, which is less than a claim takes.
 const CONTENDED_TOKEN_TIME: Nanos = Nanos::from_millis(50);
 
@@ -68,9 +71,6 @@ pub struct Streams {
     has_new_input: bool,
 }
 
-/// For this long after a frame has come in time, a late one says nothing about its sender's clock.
-const CLOCK_TRUSTED_FOR: Nanos = Nanos::from_secs(60);
-
 /// What was last sent to one peer.
 #[derive(Clone, Debug, Default)]
 struct Sender {
@@ -91,13 +91,12 @@ impl Streams {
     pub fn receive(&mut self, shard: &Shard, mut frame: Frame, at: Stamp) {
         let replication = &shard.replication;
         self.follow(replication);
-        let (is_ahead, is_behind) =
-            (frame.sent_at.since(at) > AHEAD_MAX, at.since(frame.sent_at) > BEHIND_MAX);
-        let sender = self.senders.get_mut(frame.from_region);
-        if is_ahead || is_behind {
-            let has_stalled = is_behind && sender.is_some_and(|sender| at < sender.clock_trusted_until);
-            frame.shift_timestamps(at, has_stalled);
-        } else if let Some(sender) = sender {
+        let (sender, is_behind) =
+            (self.senders.get_mut(frame.from_region), at.since(frame.sent_at) > BEHIND_MAX);
+        let is_trusted = sender.as_ref().is_some_and(|sender| at < sender.clock_trusted_until);
+        if frame.sent_at.since(at) > AHEAD_MAX || (is_behind && !is_trusted) {
+            frame.shift_timestamps(at);
+        } else if let Some(sender) = sender.filter(|_| !is_behind) {
             sender.clock_trusted_until = at.after(CLOCK_TRUSTED_FOR);
         }
         self.has_new_input = true;

@@ -141,11 +141,7 @@ impl Shard {
 
     /// Records that a pending request waits for a claim, or no longer does.
     pub(super) fn note_claim_request(&mut self, key: Key, request: &ClaimRequest, at: Stamp) {
-        // It has charged nothing, so it must not convert the counter of a side at a loss.
-        let guard =
-            self.replication.guards.get(&key).filter(|guard| guard.may_lose_usage_under(&request.spec));
-        let spec = Arc::clone(guard.map_or(&request.spec, |guard| &guard.spec));
-        self.with_guard(key, &spec, at, |guard, _| match request.units {
+        self.with_guard(key, &request.spec, at, |guard, _| match request.units {
             0 => guard.own_claim.end_wait(),
             units => guard.own_claim.wait_for(units, at),
         });
@@ -185,19 +181,17 @@ impl Shard {
         self.replication.guards_to_update.remove(&key);
         self.replication.waiting_guards.remove(&key);
         let Some(mut guard) = self.replication.guards.remove(&key) else { return };
-        // A node that lags behind the rules may have created it.
-        if let Some(counter) = self.table.get(key)
-            && let stored = &self.limits.get(counter.limit).spec
-            && stored.version > guard.spec.version
-            && stored.limit.is_strict()
-        {
-            guard.set_spec(&Arc::new(stored.clone()), at);
-        }
         let spec = Arc::clone(&guard.spec);
         let (context, peek) = self.guard_context(key, &spec, at);
-        guard.apply_acks_and_timeouts(context, || self.read_counter(key, &spec, at));
+        guard.apply_acks_and_timeouts(context, || {
+            let is_in_use = self.tenant_if_in_use(key, at).is_some();
+            let stored = self.stored_spec(key).filter(|_| is_in_use).unwrap_or_else(|| Arc::clone(&spec));
+            let (_, counter) = self.read_counter(key, &stored, at);
+            (stored, counter)
+        });
         let has_room = self.replication.guards.len() < self.keys() + GUARDS_WITHOUT_COUNTER_MAX;
         if let Some(change) = guard.resize_claim(context, peek.reset_after, has_room) {
+            let spec = Arc::clone(&spec);
             let event = Event { key, spec, version: self.replication.next_version(), at, change };
             guard.record_event((context.own_region, context.own_region), &event, at);
             self.replication.staged_events.push(event);
@@ -211,26 +205,25 @@ impl Shard {
         }
     }
 
-    pub(super) fn guard_context(
-        &self,
+    pub(super) fn guard_context<'a>(
+        &'a self,
         key: Key,
-        spec: &LimitSpec,
+        spec: &'a LimitSpec,
         at: Stamp,
-    ) -> (GuardContext<'_>, Decision) {
-        let (_, peek) = self.counter_at(key, spec, at).expect("a counter without a copy is stored");
+    ) -> (GuardContext<'a>, Decision) {
+        let (counter, peek) = self.counter_at(key, spec, at).expect("a counter without a copy is stored");
         let (links, own_region, leased) = (
             &self.replication.links,
             self.replication.own_region(),
             self.ledger.outstanding(key, at).units(),
         );
-        (GuardContext { links, own_region, at, left: peek.remaining, leased }, peek)
+        (GuardContext { links, own_region, at, limit: counter.limit, left: peek.remaining, leased }, peek)
     }
 
     fn admissible(&self, key: Key, spec: &LimitSpec, context: GuardContext<'_>) -> Admissible {
         let regions = spec.limit.region_copy().map_or(1, |copy| u64::from(copy.regions()));
         let unguarded = Admissible { total: context.left / regions, claimed: 0 };
-        let guard = self.replication.guards.get(&key);
-        guard.map_or(unguarded, |guard| guard.under(spec, context.at).admissible(context))
+        self.replication.guards.get(&key).map_or(unguarded, |guard| guard.admissible(context))
     }
 
     /// `None` if the counter is not among those that this shard replicates to other regions.

@@ -6,10 +6,14 @@
 //!
 //! Invariant: a side only shrinks until everything that it admitted is stable, so two sides never count on the same region.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use leasehold_limit::{Limit, Outstanding, State, TokenRequest};
 use leasehold_model::{Nanos, Stamp};
 
 use super::{ACK_TIMEOUT, Guard, GuardContext, Regions, UnstableEvents, saturate};
+use crate::LimitSpec;
 use crate::replication::codec::codec;
 use crate::replication::event::Charge;
 use crate::replication::import::record_peer_charge;
@@ -17,10 +21,16 @@ use crate::replication::import::record_peer_charge;
 /// The time in which the members of a side notice a partition too, and announce the same side.
 const AGREEMENT_TIMEOUT: Nanos = Nanos(2 * ACK_TIMEOUT.0);
 
+/// A region is excluded if its event stays unstable for this long. That only bounds the list of events: any new request shows
+/// much sooner which region is lost.
+const ANNOUNCEMENT_TIMEOUT: Nanos = Nanos::from_secs(60);
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Side {
     pub(super) excluded: Regions,
     pub(super) since: Stamp,
+    /// The limit that `counter` is stored under.
+    pub(super) spec: Arc<LimitSpec>,
     /// It leaves out leased units until they are spent.
     pub(super) counter: State,
     /// What `counter` lacks, in k-ths of a unit.
@@ -31,14 +41,41 @@ pub(super) struct Side {
     former_members: Regions,
 }
 
-codec!(Side { excluded, since, counter, remainder, versions, former_members });
+codec!(Side { excluded, since, spec, counter, remainder, versions, former_members });
 
 impl Side {
     /// The remainder, until a whole unit in its place would have stopped counting.
-    pub(super) fn remainder_at(&self, limit: &Limit, at: Stamp) -> u64 {
+    pub(super) fn remainder_at(&self, at: Stamp) -> u64 {
+        let limit = &self.spec.limit;
         let from = limit.fresh_at(&self.counter).max(self.since);
         let lasts = || limit.decide(&limit.fresh(), from, TokenRequest::exactly(1)).reset_after;
         if self.remainder > 0 && from < at && from.after(lasts()) <= at { 0 } else { self.remainder }
+    }
+
+    pub(super) fn counter_under(&self, limit: &Limit, since: Stamp) -> Cow<'_, State> {
+        let mut counter = Cow::Borrowed(&self.counter);
+        if !limit.has_same_parameters(&self.spec.limit) {
+            limit.carry_over(&self.spec.limit, counter.to_mut(), since.max(self.since));
+        }
+        counter
+    }
+
+    pub(super) fn convert(&mut self, spec: &Arc<LimitSpec>, since: Stamp) {
+        if spec.version >= self.spec.version {
+            if let Cow::Owned(counter) = self.counter_under(&spec.limit, since) {
+                self.counter = counter;
+            }
+            self.spec = Arc::clone(spec);
+        }
+    }
+
+    /// Converts it to newer rules. A caller's limit must be charged first, because a conversion can lose usage. One with a
+    /// longer period need not: a claim that is written off has to count for that long.
+    pub(super) fn follow(&mut self, spec: &Arc<LimitSpec>, at: Stamp) {
+        let (old, new) = (&self.spec.limit, &spec.limit);
+        if spec.version > self.spec.version || (new.period() > old.period() && new.cap() >= old.cap()) {
+            self.convert(spec, at);
+        }
     }
 }
 
@@ -121,32 +158,30 @@ impl Guard {
         overdue.fold(dissenters, |set, events| set | self.blamed_for(events, context))
     }
 
-    /// The members to exclude for overdue events. If another region's have not reached a third, either can be the one that is
-    /// lost. A sender that is not announces whom it has excluded.
+    /// The members to exclude for overdue events. If another region's have not reached a third, either one can be lost. A
+    /// sender that still runs announces whom it has excluded.
     fn blamed_for(&self, events: &UnstableEvents, context: GuardContext<'_>) -> Regions {
-        let (origin, lacking) =
-            (events.origin, context.lacking(events.origin, events.version) & !self.excluded());
+        let (origin, own) = (events.origin, context.own_region);
+        let lacking = context.lacking(origin, events.version) & !self.excluded();
         let announced = self.claims[origin].claim.excluded;
         if lacking == 0 || self.is_excluded(origin) {
             0
-        } else if origin == context.own_region {
+        } else if origin == own {
             lacking
-        } else if announced >> context.own_region & 1 == 0 && lacking & announced != 0 {
-            lacking & announced
-        } else if context.at.since(events.applied_at) >= AGREEMENT_TIMEOUT {
+        } else if announced >> own & 1 == 1 || context.at.since(events.applied_at) >= ANNOUNCEMENT_TIMEOUT {
             1 << origin
         } else {
-            0
+            lacking & announced
         }
     }
 
-    pub(super) fn exclude<'a>(
+    pub(super) fn exclude(
         &mut self,
         silent: Regions,
         context: GuardContext<'_>,
-        counter: impl FnOnce() -> (&'a Limit, State),
+        counter: impl FnOnce() -> (Arc<LimitSpec>, State),
     ) {
-        let (at, before, limit) = (context.at, self.regions_on_side(), &self.spec.limit);
+        let (at, before) = (context.at, self.regions_on_side());
         let unclaimed_units: u128 =
             self.unstable_within_side(context).map(|events| u128::from(events.unclaimed_units)).sum();
         let excluded = self
@@ -160,27 +195,26 @@ impl Guard {
             None => of_ended_side.fold(0, |set, events| set | 1 << events.origin),
         };
         let mut side = self.side.take().unwrap_or_else(|| {
-            let (stored, mut counter) = counter();
-            stored.returned(&mut counter, at, context.leased, at, context.leased);
-            if !limit.has_same_parameters(stored) {
-                limit.carry_over(stored, &mut counter, at);
-            }
+            let (spec, mut counter) = counter();
+            spec.limit.returned(&mut counter, at, context.leased, at, context.leased);
             Side {
                 excluded,
                 since: at,
+                spec,
                 counter,
                 remainder: 0,
                 versions: vec![0; self.claims.len()],
                 former_members: 0,
             }
         });
+        side.follow(&self.spec, at);
         side.former_members |= excluded & members;
         // Unstable units have counted R/before times, and now count R/after times.
         let after = self.regions() - u64::from(excluded.count_ones());
         let parts = (unclaimed_units * u128::from(self.regions() * (before - after))
-            + u128::from(side.remainder_at(limit, at)) * u128::from(after))
+            + u128::from(side.remainder_at(at)) * u128::from(after))
         .div_ceil(before.into());
-        limit.record_past(&mut side.counter, at, saturate(parts / u128::from(after)), at, 0);
+        side.spec.limit.record_past(&mut side.counter, at, saturate(parts / u128::from(after)), at, 0);
         self.side =
             Some(Side { excluded, since: at, remainder: saturate(parts % u128::from(after)), ..side });
     }
@@ -197,7 +231,7 @@ impl Guard {
     /// would always meet a new side that is still forming.
     pub(super) fn has_side_fully_refilled(&self, context: GuardContext<'_>) -> bool {
         let is_over = |side: &Side| {
-            self.spec.limit.fresh_at(&side.counter).max(side.since).after(AGREEMENT_TIMEOUT) <= context.at
+            side.spec.limit.fresh_at(&side.counter).max(side.since).after(AGREEMENT_TIMEOUT) <= context.at
         };
         self.side.as_ref().is_some_and(is_over)
             && self.unstable_events.is_empty()
@@ -220,8 +254,7 @@ impl Guard {
     pub(super) fn charge_side(&mut self, charge: Charge, weight: u64, charged_at: Stamp, at: Stamp) {
         let (weight, regions_on_side) = (u128::from(weight), u128::from(self.regions_on_side()));
         if let Some(side) = &mut self.side {
-            let parts =
-                u128::from(charge.units) * weight + u128::from(side.remainder_at(&self.spec.limit, at));
+            let parts = u128::from(charge.units) * weight + u128::from(side.remainder_at(at));
             side.remainder = saturate(parts % regions_on_side);
             // Checked units had to fit the limit, whereas reported usage may become debt.
             let (units, had_to_fit) = (
@@ -229,7 +262,7 @@ impl Guard {
                 saturate((u128::from(charge.had_to_fit) * weight).div_ceil(regions_on_side)),
             );
             record_peer_charge(
-                &self.spec.limit,
+                &side.spec.limit,
                 &mut side.counter,
                 Outstanding::NONE,
                 (Charge::new(units, had_to_fit, charge.since), charged_at),

@@ -216,9 +216,11 @@ fn a_refused_request_under_a_callers_limit_frees_nothing_of_a_side() {
 }
 
 #[test]
-fn a_side_claims_under_a_callers_higher_limit() {
+fn a_side_claims_under_a_callers_new_limit() {
     let in_a_pair = |from, to| from != 2 && to != 2;
-    for (old, new) in yearly_limits(90).into_iter().zip(yearly_limits(900)) {
+    let shorter = algorithms(900).map(|algorithm| limit(algorithm, 900, 60));
+    for (old, new) in yearly_limits(90).into_iter().cycle().zip(yearly_limits(900).into_iter().chain(shorter))
+    {
         let mut peers = Peers::new(3, old, Consistency::Strict);
         peers.use_up(0, in_a_pair);
         peers.set_limit(new);
@@ -230,6 +232,23 @@ fn a_side_claims_under_a_callers_higher_limit() {
         }
 
         assert_eq!(peers.total(), 460, "{:?}", peers.limit);
+    }
+}
+
+#[test]
+fn a_used_up_side_refills_under_a_callers_shorter_period() {
+    for algorithm in algorithms(900) {
+        let mut peers = Peers::new(3, limit(algorithm.clone(), 900, YEAR), Consistency::Strict);
+        peers.use_up(0, NO_LINKS);
+        peers.set_limit(limit(algorithm.clone(), 900, 2));
+        peers.admitted.clear();
+
+        for _ in 0..200 {
+            peers.check(0, 100);
+            peers.round(NO_LINKS);
+        }
+
+        assert!((700..=1_800).contains(&peers.total()), "{algorithm:?}: {}", peers.total());
     }
 }
 
@@ -258,5 +277,66 @@ fn a_stalled_frame_credits_no_later_window() {
 
             assert!(peers.is_within_limit(), "{algorithm:?}, {credit:?}: {}", peers.total());
         }
+    }
+}
+
+#[test]
+fn a_stalled_frame_loses_no_credit() {
+    for (algorithm, start_ms) in algorithms(900).into_iter().skip(1).zip([57_000, 9_000, 57_000]) {
+        let mut peers = Peers::new(2, limit(algorithm, 900, 60), Consistency::Strict);
+        peers.pass(start_ms);
+        peers.check(0, 1);
+        peers.rounds(10, |_, _| true);
+        for operation in [Operation::Check, Operation::Refund] {
+            peers.pass(50);
+            peers.perform(0, operation, 200);
+        }
+
+        peers.pass(3_000);
+        peers.rounds(4, |_, _| true);
+
+        assert_eq!(peers.check(1, 0), peers.check(0, 0), "{:?}", peers.limit);
+    }
+}
+
+#[test]
+fn another_regions_refused_caller_frees_nothing_of_a_side() {
+    for (algorithm, has_side) in
+        algorithms(900).into_iter().flat_map(|one| [(one.clone(), false), (one, true)])
+    {
+        let own = limit(algorithm.clone(), 900, YEAR);
+        let mut peers = Peers::new(3, own.clone(), Consistency::Strict);
+        if has_side {
+            (0..2).for_each(|region| peers.use_up(region, NO_LINKS));
+        } else {
+            while peers.total() < 600 {
+                peers.check(0, 10);
+                peers.round(|_, _| true);
+            }
+            peers.rounds(200, |_, _| true);
+        }
+        peers.set_limit(limit(algorithm.clone(), 900, 2));
+        peers.check(2, 400);
+        peers.rounds(100, |from, _| from == 2);
+        peers.set_limit(own);
+
+        (0..3).for_each(|region| peers.use_up(region, NO_LINKS));
+
+        assert!(peers.total() <= 900, "{algorithm:?}, {has_side}: {}", peers.total());
+    }
+}
+
+#[test]
+fn the_survivors_share_one_side_if_only_one_has_a_lost_regions_last_acknowledgement() {
+    let in_a_pair = |from, to| from != 2 && to != 2;
+    for (idle_rounds, caller) in [(50, 0), (50, 1), (600, 0), (600, 1)] {
+        let mut peers = Peers::new(3, quota(900), Consistency::Strict);
+        peers.check(0, 9);
+        peers.rounds(10, |from, to| (from, to) != (2, 1));
+        peers.rounds(idle_rounds, in_a_pair);
+
+        peers.use_up(caller, in_a_pair);
+
+        assert!((590..=609).contains(&peers.total()), "{} after {idle_rounds}", peers.total());
     }
 }
