@@ -47,6 +47,8 @@ pub(super) const BEHIND_MAX: Nanos = Nanos::from_secs(2);
 
 /// For this long after a frame has come in time, a late one has only stalled. Redated, its credits would free later usage.
 const CLOCK_TRUSTED_FOR: Nanos = Nanos::from_secs(60);
+/// Stalled frames arrive together. If late ones keep coming, their sender has resumed with its clock behind.
+const STALL_ENDS_WITHIN: Nanos = Nanos::from_millis(500);
 
 /// A limit is fast if it earns a token within this time, which is less than a claim takes.
 const CONTENDED_TOKEN_TIME: Nanos = Nanos::from_millis(50);
@@ -96,8 +98,9 @@ impl Streams {
         let is_trusted = sender.as_ref().is_some_and(|sender| at < sender.clock_trusted_until);
         if frame.sent_at.since(at) > AHEAD_MAX || (is_behind && !is_trusted) {
             frame.shift_timestamps(at);
-        } else if let Some(sender) = sender.filter(|_| !is_behind) {
-            sender.clock_trusted_until = at.after(CLOCK_TRUSTED_FOR);
+        } else if let Some(Sender { clock_trusted_until: until, .. }) = sender {
+            *until =
+                if is_behind { at.after(STALL_ENDS_WITHIN).min(*until) } else { at.after(CLOCK_TRUSTED_FOR) };
         }
         self.has_new_input = true;
         let mut due = at;

@@ -21,8 +21,8 @@ use crate::replication::import::record_peer_charge;
 /// The time in which the members of a side notice a partition too, and announce the same side.
 const AGREEMENT_TIMEOUT: Nanos = Nanos(2 * ACK_TIMEOUT.0);
 
-/// A region is excluded if its event stays unstable for this long. That only bounds the list of events: any new request shows
-/// much sooner which region is lost.
+/// A region is excluded if the last event of an idle counter stays unstable for this long. Any new request shows much sooner
+/// which region is lost.
 const ANNOUNCEMENT_TIMEOUT: Nanos = Nanos::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,11 +69,9 @@ impl Side {
         }
     }
 
-    /// Converts it to newer rules. A caller's limit must be charged first, because a conversion can lose usage. One with a
-    /// longer period need not: a claim that is written off has to count for that long.
+    /// Converts it to newer rules. A caller's limit must be charged first, because a conversion can lose usage.
     pub(super) fn follow(&mut self, spec: &Arc<LimitSpec>, at: Stamp) {
-        let (old, new) = (&self.spec.limit, &spec.limit);
-        if spec.version > self.spec.version || (new.period() > old.period() && new.cap() >= old.cap()) {
+        if spec.version > self.spec.version {
             self.convert(spec, at);
         }
     }
@@ -155,12 +153,15 @@ impl Guard {
             .unstable_events
             .iter()
             .take_while(|events| context.at.since(events.applied_at) >= ACK_TIMEOUT);
-        overdue.fold(dissenters, |set, events| set | self.blamed_for(events, context))
+        overdue.fold(dissenters, |set, events| set | self.blamed_for(events, oldest.applied_at, context))
     }
 
     /// The members to exclude for overdue events. If another region's have not reached a third, either one can be lost. A
-    /// sender that still runs announces whom it has excluded.
-    fn blamed_for(&self, events: &UnstableEvents, context: GuardContext<'_>) -> Regions {
+    /// sender that still runs announces whom it has excluded, unless it has got an acknowledgement that this region lacks. If
+    /// that goes on beyond the `oldest` unstable events, the third region is not lost.
+    fn blamed_for(&self, events: &UnstableEvents, oldest: Stamp, context: GuardContext<'_>) -> Regions {
+        let goes_on = events.applied_at.since(oldest) >= ACK_TIMEOUT;
+        let timeout = if goes_on { AGREEMENT_TIMEOUT } else { ANNOUNCEMENT_TIMEOUT };
         let (origin, own) = (events.origin, context.own_region);
         let lacking = context.lacking(origin, events.version) & !self.excluded();
         let announced = self.claims[origin].claim.excluded;
@@ -168,7 +169,7 @@ impl Guard {
             0
         } else if origin == own {
             lacking
-        } else if announced >> own & 1 == 1 || context.at.since(events.applied_at) >= ANNOUNCEMENT_TIMEOUT {
+        } else if announced >> own & 1 == 1 || context.at.since(events.applied_at) >= timeout {
             1 << origin
         } else {
             lacking & announced
@@ -244,6 +245,13 @@ impl Guard {
             let announced = self.claims[region];
             if self.is_excluded(region) && !announced.is_written_off && announced.until <= at {
                 self.claims[region].is_written_off = true;
+                // It may have been spent under a caller's longer period.
+                if let Some(side) = &mut self.side
+                    && announced.claim.units > 0
+                    && self.spec.limit.period() > side.spec.limit.period()
+                {
+                    side.convert(&self.spec, self.spec_since);
+                }
                 let charge = Charge::new(self.part_of_side(region), 0, at);
                 self.charge_side(charge, self.regions(), at, at);
             }

@@ -340,3 +340,56 @@ fn the_survivors_share_one_side_if_only_one_has_a_lost_regions_last_acknowledgem
         assert!((590..=609).contains(&peers.total()), "{} after {idle_rounds}", peers.total());
     }
 }
+
+#[test]
+fn a_claim_is_written_off_for_the_period_of_its_callers_limit() {
+    let in_a_pair = |from, to| from != 2 && to != 2;
+    for (algorithm, sent) in algorithms(900).into_iter().zip(yearly_limits(600)) {
+        let mut peers = Peers::new(3, limit(algorithm, 900, 20), Consistency::Strict);
+        peers.check(0, 10);
+        peers.rounds(4, |_, _| true);
+        peers.set_limit(sent);
+        peers.check(2, 360);
+        peers.rounds(4, |_, _| true);
+        peers.check(2, 360);
+        peers.check(0, 220);
+        assert_eq!(peers.total(), 370);
+        peers.rounds(1_000, in_a_pair);
+
+        [0, 2].into_iter().for_each(|region| peers.use_up(region, in_a_pair));
+
+        assert!(peers.total() <= 10 + 600, "{}: {:?}", peers.total(), peers.limit);
+    }
+}
+
+#[test]
+fn a_region_that_misses_acknowledgements_piles_up_no_debt_while_it_is_idle() {
+    let is_up = |from, to| (from, to) != (1, 2) && (from, to) != (2, 1);
+    let mut peers = Peers::new(3, limit(Algorithm::TokenBucket { burst: 900 }, 900, 2), Consistency::Strict);
+    for _ in 0..600 {
+        peers.check(0, 5);
+        peers.round(is_up);
+    }
+    let before = peers.total();
+
+    peers.check(1, 5);
+
+    assert_eq!(peers.total(), before + 5);
+}
+
+#[test]
+fn a_peer_that_resumes_with_its_clock_behind_is_soon_redated() {
+    let mut peers = Peers::new(2, limit(Algorithm::SlidingLog, 900, 2), Consistency::Strict);
+    peers.check(1, 1);
+    peers.rounds(40, |_, _| true);
+    peers.pass(10_000);
+    let mut remaining = 0;
+    for _ in 0..30 {
+        peers.at = peers.at.before(Nanos::from_secs(10));
+        peers.check(1, 1);
+        peers.pass(10_050);
+        (0..peers.links[2].len()).for_each(|_| peers.deliver(2));
+        remaining = peers.check(0, 0);
+    }
+    assert!(remaining < 885, "{remaining}");
+}
