@@ -416,7 +416,7 @@ fn the_backlog_of_a_lost_region_drops_keys_that_have_expired() {
             peers.perform(1, Operation::Refund, 1);
         }
         peers.check(1, 1);
-        (0..400).for_each(|_| peers.round(|from, to| from != 0 && to != 0));
+        peers.rounds(400, |from, to| from != 0 && to != 0);
         peers.shards[1].0.replication().backlog()
     });
     assert!(full > 0 && later == full, "{full}, then {later}");
@@ -450,7 +450,7 @@ fn a_settlement_in_two_regions_counts_once_behind_more_than_a_frame_of_events() 
         peers.perform(region, Operation::Settle { hold: 8, cost: 30 }, 100);
     }
     // Region 0 has the other's settlement before it gets its own first frame through.
-    (0..40).for_each(|_| peers.round(|from, _| from == 1));
+    peers.rounds(40, |from, _| from == 1);
     peers.heal();
     assert_eq!([0, 1].map(|region| peers.check(region, 0)), [9_000 - 1_100 - 30; 2]);
 }

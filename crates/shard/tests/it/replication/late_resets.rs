@@ -70,7 +70,7 @@ fn a_late_reset_removes_the_charge_that_undoes_a_concurrent_refund() {
         peers.partition(11_000);
         peers.check(1, 8);
         // Region 2 gets that charge long before the reset.
-        (0..300).for_each(|_| peers.round(|from, to| (from, to) != (0, 2)));
+        peers.rounds(300, |from, to| (from, to) != (0, 2));
         peers.heal();
         assert_eq!(peers.remaining(), [92; 3], "{:?}", peers.limit);
     }

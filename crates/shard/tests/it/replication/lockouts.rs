@@ -72,7 +72,7 @@ impl Peers {
 
     /// Delivers on these links only, for long enough to resend what was lost.
     fn connect(&mut self, links: &[(usize, usize)]) {
-        (0..40).for_each(|_| self.round(|from, to| links.contains(&(from, to))));
+        self.rounds(40, |from, to| links.contains(&(from, to)));
     }
 
     #[track_caller]
@@ -245,7 +245,7 @@ fn regions_agree_on_a_lockout_after_any_schedule() {
         let index = |n: u64| usize::try_from(n).expect("small");
         let mut peers = Peers::new(3, quota(10).with_block_for(HOUR), Consistency::Eventual);
         let mut open = vec![peers.open(index(below(3)), 5), peers.open(index(below(3)), 5)];
-        (0..3).for_each(|_| peers.round(|_, _| true));
+        peers.rounds(3, |_, _| true);
         for _ in 0..16 {
             let (region, to) = (index(below(3)), index(below(3)));
             peers.enter(region);
@@ -305,7 +305,7 @@ fn a_reset_ends_the_lockout_of_a_region_whose_clock_is_ahead() {
         peers.pass(1_900);
         peers.lock(1, 1);
         peers.at = now;
-        (0..20).for_each(|_| peers.round(|_, _| true));
+        peers.rounds(20, |_, _| true);
         assert!(peers.is_locked(0));
         peers.reset(0);
         peers.assert_locked_once_healed(false);

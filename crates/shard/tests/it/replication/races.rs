@@ -189,7 +189,7 @@ fn a_waiting_refund_that_is_retried_behind_a_backlog_credits_once() {
         for region in [waiting, charged] {
             peers.perform_as(Some(ID), region, Operation::Refund, 100);
         }
-        (0..40).for_each(|_| peers.round(|from, _| from == waiting));
+        peers.rounds(40, |from, _| from == waiting);
         peers.heal();
         assert_eq!(
             [0, 1].map(|region| peers.check(region, 0)),
@@ -228,7 +228,7 @@ fn a_retried_refund_of_a_refused_check_credits_nothing() {
                 peers.pass(1);
                 peers.perform_as(Some(refund_id), region, Operation::Refund, 900);
             }
-            (0..20).for_each(|_| peers.round(|from, to| from != 1 && informed.contains(&to)));
+            peers.rounds(20, |from, to| from != 1 && informed.contains(&to));
             peers.heal();
             let remaining = [0, 1, 2].map(|region| peers.check(region, 0));
             assert_eq!(remaining, [800; 3], "{refunding:?}, {informed:?}");

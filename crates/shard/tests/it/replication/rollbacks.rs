@@ -35,7 +35,7 @@ impl Peers {
     /// Ends a partition, beginning with the frames of region `first`.
     fn heal_from(&mut self, first: usize) {
         self.round(|_, _| false);
-        (0..40).for_each(|_| self.round(|from, _| from == first));
+        self.rounds(40, |from, _| from == first);
         self.heal();
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A frame arrives only by a `Deliver` step, so any partition is a schedule. All streams are drained at its end.
 
-use leasehold_shard::{REFUND_SALT, Reset};
+use leasehold_shard::REFUND_SALT;
 
 use super::*;
 
@@ -82,8 +82,7 @@ impl Run {
             }
             Step::Rollback { request, region } => (region, self.roll_back(request, region)),
             Step::Reset { region } => {
-                let commands = vec![Command::Reset(Reset { keys: vec![KEY] })];
-                self.peers.commit(region, Batch { commands, ..Batch::default() });
+                self.peers.reset(region);
                 (region, true)
             }
             Step::Deliver { from, to } => return self.deliver(from, to),

@@ -1,10 +1,9 @@
 //! What a region gets of a strict limit while it is cut off.
 
-use leasehold_shard::Reset;
-
 use super::*;
 
 const NO_LINKS: fn(usize, usize) -> bool = |_, _| false;
+const WITHOUT_REGION_2: fn(usize, usize) -> bool = |from, to| from != 2 && to != 2;
 
 impl Peers {
     /// Changes the limit, as a caller's own does.
@@ -79,8 +78,8 @@ fn a_backlog_withdraws_no_claim_ahead_of_the_charge_that_spent_it() {
 
 #[test]
 fn checks_that_are_rolled_back_as_a_partition_begins_take_nothing_from_a_side() {
-    let in_a_pair: fn(usize, usize) -> bool = |from, to| from != 2 && to != 2;
-    for (is_up, caller, part) in [(NO_LINKS, 0, 300), (in_a_pair, 0, 600), (in_a_pair, 1, 600)] {
+    for (is_up, caller, part) in [(NO_LINKS, 0, 300), (WITHOUT_REGION_2, 0, 600), (WITHOUT_REGION_2, 1, 600)]
+    {
         for (limit, (checks, cost)) in yearly_limits(900).into_iter().zip([(1, 300), (30, 20)].repeat(2)) {
             let mut peers = Peers::new(3, limit, Consistency::Strict);
             for _ in 0..checks {
@@ -132,8 +131,7 @@ fn a_late_credit_frees_no_newer_usage_of_a_side() {
             peers.admitted.clear();
             peers.rounds(credited_after - 20, |_, _| true);
             if is_reset {
-                let commands = vec![Command::Reset(Reset { keys: vec![KEY] })];
-                peers.commit(0, Batch { commands, ..Batch::default() });
+                peers.reset(0);
             } else {
                 peers.perform(0, Operation::Refund, 400);
             }
@@ -152,21 +150,17 @@ fn a_late_credit_frees_no_newer_usage_of_a_side() {
 
 #[test]
 fn a_reset_within_a_side_reaches_its_other_member() {
-    let in_a_pair = |from, to| from != 2 && to != 2;
     for limit in yearly_limits(900) {
         let mut peers = Peers::new(3, limit, Consistency::Strict);
         peers.use_up(0, |_, _| true);
         peers.perform(0, Operation::Refund, 3);
         peers.rounds(200, |_, _| true);
         peers.check(0, 1);
-        peers.rounds(100, in_a_pair);
-        peers.commit(
-            0,
-            Batch { commands: vec![Command::Reset(Reset { keys: vec![KEY] })], ..Batch::default() },
-        );
+        peers.rounds(100, WITHOUT_REGION_2);
+        peers.reset(0);
         peers.admitted.clear();
 
-        peers.use_up(1, in_a_pair);
+        peers.use_up(1, WITHOUT_REGION_2);
 
         assert!((590..=600).contains(&peers.total()), "{}: {:?}", peers.total(), peers.limit);
     }
@@ -217,18 +211,17 @@ fn a_refused_request_under_a_callers_limit_frees_nothing_of_a_side() {
 
 #[test]
 fn a_side_claims_under_a_callers_new_limit() {
-    let in_a_pair = |from, to| from != 2 && to != 2;
     let shorter = algorithms(900).map(|algorithm| limit(algorithm, 900, 60));
     for (old, new) in yearly_limits(90).into_iter().cycle().zip(yearly_limits(900).into_iter().chain(shorter))
     {
         let mut peers = Peers::new(3, old, Consistency::Strict);
-        peers.use_up(0, in_a_pair);
+        peers.use_up(0, WITHOUT_REGION_2);
         peers.set_limit(new);
 
-        peers.rounds(4, in_a_pair);
+        peers.rounds(4, WITHOUT_REGION_2);
         for _ in 0..10 {
             peers.check(0, 400);
-            peers.round(in_a_pair);
+            peers.round(WITHOUT_REGION_2);
         }
 
         assert_eq!(peers.total(), 460, "{:?}", peers.limit);
@@ -328,14 +321,13 @@ fn another_regions_refused_caller_frees_nothing_of_a_side() {
 
 #[test]
 fn the_survivors_share_one_side_if_only_one_has_a_lost_regions_last_acknowledgement() {
-    let in_a_pair = |from, to| from != 2 && to != 2;
     for (idle_rounds, caller) in [(50, 0), (50, 1), (600, 0), (600, 1)] {
         let mut peers = Peers::new(3, quota(900), Consistency::Strict);
         peers.check(0, 9);
         peers.rounds(10, |from, to| (from, to) != (2, 1));
-        peers.rounds(idle_rounds, in_a_pair);
+        peers.rounds(idle_rounds, WITHOUT_REGION_2);
 
-        peers.use_up(caller, in_a_pair);
+        peers.use_up(caller, WITHOUT_REGION_2);
 
         assert!((590..=609).contains(&peers.total()), "{} after {idle_rounds}", peers.total());
     }
@@ -343,7 +335,6 @@ fn the_survivors_share_one_side_if_only_one_has_a_lost_regions_last_acknowledgem
 
 #[test]
 fn a_claim_is_written_off_for_the_period_of_its_callers_limit() {
-    let in_a_pair = |from, to| from != 2 && to != 2;
     for (algorithm, sent) in algorithms(900).into_iter().zip(yearly_limits(600)) {
         let mut peers = Peers::new(3, limit(algorithm, 900, 20), Consistency::Strict);
         peers.check(0, 10);
@@ -354,9 +345,9 @@ fn a_claim_is_written_off_for_the_period_of_its_callers_limit() {
         peers.check(2, 360);
         peers.check(0, 220);
         assert_eq!(peers.total(), 370);
-        peers.rounds(1_000, in_a_pair);
+        peers.rounds(1_000, WITHOUT_REGION_2);
 
-        [0, 2].into_iter().for_each(|region| peers.use_up(region, in_a_pair));
+        [0, 2].into_iter().for_each(|region| peers.use_up(region, WITHOUT_REGION_2));
 
         assert!(peers.total() <= 10 + 600, "{}: {:?}", peers.total(), peers.limit);
     }
