@@ -93,6 +93,15 @@ domain: store
 limits:
   - { name: store, per: [user, key], limit: 3/hour, algorithm: sliding_log }
   - { name: shared, per: [team], limit: 100/hour, algorithm: sliding_log }
+  - { name: fast, per: [fast, key], limit: 50/s }
+  - { name: shaped, per: [shaped, key], limit: 5/s, algorithm: shaper, queue: 8 }
+overrides:
+  - { limit: store, values: [unlimited, 127.0.0.1], set: unlimited }
+  - { limit: store, values: [blocked, 127.0.0.1], set: blocked }
+---
+domain: store-alone
+limits:
+  - { name: store, per: [key], limit: 2/hour, absent: deny }
 ---
 domain: best-effort
 limits:

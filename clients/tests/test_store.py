@@ -1,5 +1,7 @@
 """The store for express-rate-limit."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from harness import Relay, Subject
@@ -56,6 +58,44 @@ def test_the_hits_of_a_shared_rule_are_not_the_keys(app: Subject, limit: int) ->
     app.connect("store").call("report", attributes={"team": app.user}, cost=98)
     app.serve(store={"limit": limit}, attributes={"user": app.user, "team": app.user})
     assert [app.request().status for _ in range(3)] == [200, 200, 429]
+
+
+def test_a_shared_rule_does_not_refuse_an_unlimited_key(app: Subject) -> None:
+    app.connect("store").call("report", attributes={"team": app.user}, cost=97)
+    app.serve(store={"limit": 3}, attributes={"user": "unlimited", "team": app.user})
+    assert [app.request().status for _ in range(4)] == [200, 200, 200, 429]
+
+
+def test_a_slow_failure_is_refunded_after_a_fast_rule_has_refilled(app: Subject) -> None:
+    app.connect("store").serve(
+        store={"limit": 50, "skipFailedRequests": True}, attributes={"user": app.user, "fast": app.user}
+    )
+    assert [app.request(x_status=500, x_sleep_ms=100).status for _ in range(5)] == [500] * 5
+
+
+def test_a_request_that_has_waited_for_its_turn_is_not_refused(app: Subject) -> None:
+    app.connect("store").serve(store={"limit": 2}, attributes={"shaped": app.user})
+    with ThreadPoolExecutor(6) as pool:
+        assert list(pool.map(lambda _: app.request().status, range(6))) == [200] * 6
+
+
+def test_a_blocked_key_retries_after_the_window(app: Subject) -> None:
+    app.connect("store").serve(store={"limit": 3, "windowMs": 600_000}, attributes={"user": "blocked"})
+    response = app.request()
+    assert response.status == 429
+    assert 590 < int(response.headers["retry-after"]) <= 600
+
+
+def test_resetting_a_key_leaves_shared_rules(app: Subject) -> None:
+    app.connect("store").serve(store={"limit": 3}, attributes={"user": app.user, "team": app.user})
+    assert [app.request().status for _ in range(2)] == [200, 200]
+    app.request(x_reset_key=1)
+    app.expect_remaining([3, 97], key="127.0.0.1", team=app.user)
+
+
+def test_a_store_without_attributes_resets_a_key(app: Subject) -> None:
+    app.connect("store-alone").serve(store={"limit": 2})
+    assert [app.request(x_reset_key=1).status for _ in range(4)] == [200] * 4
 
 
 def test_an_outage_gets_the_declared_answer(app: Subject, down: str) -> None:

@@ -2,7 +2,7 @@
 
 import type { ClientRateLimitInfo, Options, Store } from "express-rate-limit";
 import { Client } from "./client.js";
-import { type Attributes, type Decision, UnavailableError } from "./messages.js";
+import { type Attributes, type Decision, type MatchedRule, UnavailableError } from "./messages.js";
 import { checkOptions } from "./options.js";
 
 /** Beyond this many keys with uncharged hits, all refunds pause until those hits have expired. */
@@ -42,7 +42,7 @@ export class LeaseholdStore implements Store {
   async increment(key: string): Promise<ClientRateLimitInfo> {
     await this.#refunding.get(key);
     const decision = await this.#client.check({ ...this.#attributes, key });
-    const { totalHits, resetTime } = this.#usage(decision);
+    const { totalHits, resetTime } = await this.#usage(decision);
     if (!decision.allowed || decision.degraded) this.#rememberUncharged(key, resetTime.getTime() + RESPONSE_MS);
     if (decision.allowed) return { totalHits: Math.max(totalHits, 1), resetTime };
     const { limit } = this.#options;
@@ -71,25 +71,47 @@ export class LeaseholdStore implements Store {
     }
   }
 
-  resetKey(key: string): Promise<void> {
-    return this.#client.reset({ ...this.#attributes, key });
+  async resetKey(key: string): Promise<void> {
+    const attributes = { ...this.#attributes, key };
+    const [all, shared] = await Promise.all([this.#client.peek(attributes), this.#peekWithoutKey()]);
+    if (all.degraded || shared.degraded) throw new UnavailableError("the key cannot be reset");
+    await Promise.all(without(all.matched, shared).map(({ rule }) => this.#client.reset(attributes, { rule })));
   }
 
-  #usage({ verdict, matched, degraded, retryAfterMs }: Decision): { totalHits: number; resetTime: Date } {
+  get #refunds(): boolean {
+    return Boolean(this.#options.skipFailedRequests || this.#options.skipSuccessfulRequests);
+  }
+
+  async #usage(decision: Decision): Promise<{ totalHits: number; resetTime: Date }> {
+    const { verdict, allowed, matched, degraded, retryAfterMs } = decision;
     if (verdict === "unavailable") throw new UnavailableError("the rate limit cannot be decided");
     if (matched.length === 0 && !degraded)
-      this.#client.warn("a key is not limited", "the store needs a rule with per: [key]");
-    const counted = matched
-      .filter((rule) => !rule.shadow && rule.remaining !== undefined)
-      .map((rule) => ({ ...rule, hits: rule.capacity - Number(rule.remaining) }))
-      .sort((a, b) => a.hits - b.hits);
-    // express-rate-limit compares the hits with `limit`, so those of a rule that other keys share would refuse this one.
-    const own = counted.find((rule) => rule.capacity === this.#options.limit) ?? counted[0];
-    return { totalHits: own?.hits ?? 0, resetTime: new Date(Date.now() + (retryAfterMs ?? own?.resetAfterMs ?? 0)) };
+      this.#client.warn("a key is not limited", "the store needs a rule with per: [key], unless the key is unlimited");
+    const counted = matched.filter((rule) => !rule.shadow && rule.remaining !== undefined);
+    const { limit, windowMs } = this.#options;
+    let own = this.#ruleOfKey(counted);
+    // express-rate-limit would refuse the request, which must not be for the hits of other keys.
+    if (allowed && typeof limit === "number" && hitsOf(own) > limit)
+      own = this.#ruleOfKey(without(counted, await this.#peekWithoutKey()));
+    // It skips a refund after the reset time, so that must cover every rule.
+    const resetAfterMs = Math.max(0, ...(this.#refunds ? counted : [own]).map((rule) => rule?.resetAfterMs ?? 0));
+    const afterMs = allowed ? resetAfterMs : (retryAfterMs ?? windowMs ?? 0);
+    return { totalHits: hitsOf(own), resetTime: new Date(Date.now() + afterMs) };
+  }
+
+  /** A shaper's usage is its queue, whose requests have been admitted. */
+  #ruleOfKey(rules: MatchedRule[]): MatchedRule | undefined {
+    const byHits = rules.filter((rule) => rule.algorithm !== "shaper").sort((a, b) => hitsOf(a) - hitsOf(b));
+    return byHits.find((rule) => rule.capacity === this.#options.limit) ?? byHits[0];
+  }
+
+  #peekWithoutKey(): Promise<Decision> {
+    // A request needs at least one attribute.
+    return this.#client.peek({ ...this.#attributes, without_key: true });
   }
 
   #rememberUncharged(key: string, until: number): void {
-    if (!this.#options.skipFailedRequests && !this.#options.skipSuccessfulRequests) return;
+    if (!this.#refunds) return;
     const now = Date.now();
     for (const [oldest, entry] of this.#uncharged) {
       if (entry.until > now) break;
@@ -101,4 +123,13 @@ export class LeaseholdStore implements Store {
     if (this.#uncharged.size < UNCHARGED_KEYS_MAX) this.#uncharged.set(key, { hits, until });
     else this.#refundsPausedUntil = Math.max(this.#refundsPausedUntil, until);
   }
+}
+
+function hitsOf(rule: MatchedRule | undefined): number {
+  return rule ? rule.capacity - Number(rule.remaining) : 0;
+}
+
+/** Leaves out the rules that have a counter in `shared`, the answer to a request without a key. */
+function without(rules: MatchedRule[], shared: Decision): MatchedRule[] {
+  return rules.filter(({ rule }) => !shared.matched.some((one) => one.rule === rule && one.remaining !== undefined));
 }

@@ -189,6 +189,10 @@ async function serveExpress(command: Command): Promise<number> {
   if (command.store) {
     const store = new LeaseholdStore({ client, attributes: command.attributes });
     app.use(expressRateLimit({ ...command.store, store }));
+    app.use(async (request, _response, next) => {
+      if (request.headers["x-reset-key"]) await store.resetKey(String(request.ip));
+      next();
+    });
   } else if (!command.unprotected) {
     app.use(rateLimit(options(command)));
   }
