@@ -9,7 +9,7 @@ use leasehold_lease::recall::RefillSpeed;
 use leasehold_limit::{Algorithm, Limit, State};
 use leasehold_model::{Nanos, Stamp};
 
-use crate::Shard;
+use crate::{LimitSpec, Shard};
 
 const OVERCOUNTED: Nanos = Nanos(1);
 /// The time in which holders learn of a change of rules, and report their leases.
@@ -41,6 +41,25 @@ impl Shard {
             (new.may_overcount_usage_of(old, at) || was_overcounted) && at < new.fresh_at(state);
         let overcounts = has_late_reports || (has_level_10 && keeps_old_usage);
         if overcounts { second.after(OVERCOUNTED) } else { second }
+    }
+}
+
+/// From when a caller's limit applies to a counter in `state`, which is stored under another limit of the same rules version.
+/// Refused requests store nothing, so a limit that refills sooner must apply from a fixed time.
+pub(crate) fn callers_limit_since(
+    (old, carried): (&Limit, Stamp),
+    state: &State,
+    spec: &LimitSpec,
+    at: Stamp,
+) -> Stamp {
+    if matches!(state, State::Bucket(_) | State::Queue(_)) {
+        // From the counter's last change.
+        Stamp::ZERO
+    } else if spec.limit.period() < old.period() {
+        // A window does not know when it last changed. Its last conversion keeps alternating periods from resetting it.
+        spec.since.max(carried).min(at)
+    } else {
+        at
     }
 }
 

@@ -10,7 +10,7 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use smallvec::SmallVec;
 
-use crate::carried::has_same_windows;
+use crate::carried::{callers_limit_since, has_same_windows};
 use crate::intern::StoredLimit;
 use crate::lockout::LockingRefusal;
 use crate::replication::{is_pending, pending, units_that_must_fit};
@@ -216,17 +216,12 @@ impl Shard {
         let expiry = (out.units() == 0).then(|| stored_limit.limit.fresh_at(&state));
         // A newer version applies from when it took effect, so that a denial, which stores nothing, affects no later answer.
         let changed_at = (spec.version > stored_limit.version).then_some(spec.since.min(at));
-        // Another rate under the same rules version comes from the caller. Refused requests store nothing, so it must
-        // apply from a fixed time.
+        // Another rate under the same rules version comes from the caller.
         let is_callers_rate = spec.version == stored_limit.version
             && self.replication.has_feature_level_10()
             && out.units() == 0;
-        let since = if is_callers_rate && matches!(state, State::Bucket(_) | State::Queue(_)) {
-            // From the counter's last change.
-            Stamp::ZERO
-        } else if is_callers_rate && spec.limit.period() < stored_limit.limit.period() {
-            // A window does not know when it last changed. Its last conversion keeps alternating periods from resetting it.
-            spec.since.max(counter.carried).min(at)
+        let since = if is_callers_rate {
+            callers_limit_since((&stored_limit.limit, counter.carried), &state, spec, at)
         } else {
             changed_at.unwrap_or(at)
         };
@@ -274,9 +269,13 @@ impl Shard {
 
     /// The limit that a loaded counter is decided by.
     pub(crate) fn limit_of<'a>(&'a self, limit_ref: LimitRef, limits: &'a [LimitSpec]) -> &'a Limit {
+        &self.spec_of(limit_ref, limits).limit
+    }
+
+    pub(crate) fn spec_of<'a>(&'a self, limit_ref: LimitRef, limits: &'a [LimitSpec]) -> &'a LimitSpec {
         match limit_ref {
-            LimitRef::Stored(id) => &self.limits.get(id).spec.limit,
-            LimitRef::InBatch(limit_index) => &limits[limit_index].limit,
+            LimitRef::Stored(id) => &self.limits.get(id).spec,
+            LimitRef::InBatch(limit_index) => &limits[limit_index],
         }
     }
 
@@ -551,10 +550,7 @@ impl<'a> Evaluator<'a> {
     }
 
     fn spec(&self, limit_ref: LimitRef) -> &'a LimitSpec {
-        match limit_ref {
-            LimitRef::Stored(id) => &self.shard.limits.get(id).spec,
-            LimitRef::InBatch(limit_index) => &self.limits[limit_index],
-        }
+        self.shard.spec_of(limit_ref, self.limits)
     }
 }
 

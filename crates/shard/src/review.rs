@@ -4,13 +4,13 @@
 //! Invariant: a review only reads the shard. It is no part of `apply`, so replicas and replays do not depend on it.
 
 use std::collections::BTreeMap;
+use std::slice;
 
 use leasehold_lease::recall::{Counter, PROVISIONAL, Recalls};
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::{Algorithm, CommitMode, Decision, Limit, Operation, RetryAfter, TokenRequest};
 use leasehold_model::{Key, RequestId, Stamp};
 
-use crate::evaluate::LimitRef;
 use crate::{Acquire, Batch, Command, LimitSpec, Reply, Shard, Uncommitted};
 
 /// The timestamp of a deferred denial, which decides nothing.
@@ -230,20 +230,30 @@ impl Shard {
         spec: &'a LimitSpec,
         at: Stamp,
     ) -> Option<(Counter<'a>, Decision)> {
+        let (LimitSpec { limit, .. }, peek) = self.peek_with(uncommitted, key, spec, at)?;
+        let at = self.time.read(at);
+        Some((Counter { key, limit, left: peek.remaining, ledger: &self.ledger, at }, peek))
+    }
+
+    /// The limit that decides a command under `spec`, and the answer to a peek.
+    pub(crate) fn peek_with<'a>(
+        &'a self,
+        uncommitted: Option<&Uncommitted>,
+        key: Key,
+        spec: &'a LimitSpec,
+        at: Stamp,
+    ) -> Option<(&'a LimitSpec, Decision)> {
         let at = self.time.read(at);
         let with_uncommitted = uncommitted.and_then(|uncommitted| uncommitted.load(self, key, 0, spec, at));
         let loaded = with_uncommitted.unwrap_or_else(|| self.load(key, 0, spec, at));
-        let limit = match loaded.limit_ref {
-            LimitRef::Stored(id) => &self.limits.get(id).spec.limit,
-            LimitRef::InBatch(_) => &spec.limit,
-        };
+        let deciding @ LimitSpec { limit, .. } = self.spec_of(loaded.limit_ref, slice::from_ref(spec));
         let peek = match &loaded.state {
             Some(state) => {
                 limit.decide_with_leases(state, at, TokenRequest::PEEK, self.ledger.outstanding(key, at))
             }
             None => limit.decide(self.table.get(key)?.state.get(), at, TokenRequest::PEEK),
         };
-        Some((Counter { key, limit, left: peek.remaining, ledger: &self.ledger, at }, peek))
+        Some((deciding, peek))
     }
 }
 

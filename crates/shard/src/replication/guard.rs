@@ -12,7 +12,7 @@ mod side;
 use std::mem::discriminant;
 use std::sync::Arc;
 
-use leasehold_limit::{Limit, State, TokenRequest};
+use leasehold_limit::{State, TokenRequest};
 use leasehold_model::{Nanos, Stamp};
 
 use self::side::Side;
@@ -35,8 +35,6 @@ pub(super) type Regions = u64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Guard {
     pub(super) spec: Arc<LimitSpec>,
-    /// When the numbers of `spec` last changed. A side refills under them from then on, even before it is converted.
-    spec_since: Stamp,
     /// The latest announcement of each region, this one included.
     pub(super) claims: Vec<AnnouncedClaim>,
     pub(super) own_claim: OwnClaim,
@@ -75,7 +73,7 @@ pub(super) struct UnstableEvents {
     excluded: Regions,
 }
 
-codec!(Guard { spec, spec_since, claims, own_claim, unstable_events, side, overcounted_until });
+codec!(Guard { spec, claims, own_claim, unstable_events, side, overcounted_until });
 codec!(AnnouncedClaim { claim, until, is_written_off });
 codec!(UnstableEvents {
     origin,
@@ -96,7 +94,7 @@ pub(super) struct GuardContext<'a> {
     pub(super) own_region: usize,
     pub(super) at: Stamp,
     /// The limit that decides.
-    pub(super) limit: &'a Limit,
+    pub(super) spec: &'a LimitSpec,
     /// What the counter has left under it.
     pub(super) left: u64,
     /// Its units on leases in this region.
@@ -126,7 +124,6 @@ impl Guard {
         let claims = vec![AnnouncedClaim::default(); regions];
         Self {
             spec,
-            spec_since: Stamp::ZERO,
             claims,
             own_claim: OwnClaim::default(),
             unstable_events: Vec::new(),
@@ -151,12 +148,8 @@ impl Guard {
     /// What the regions of this side have left together.
     pub(super) fn available(&self, context: GuardContext<'_>) -> u64 {
         let Some(side) = &self.side else { return context.left };
-        let since =
-            if context.limit.has_same_parameters(&self.spec.limit) { self.spec_since } else { context.at };
-        let left = context
-            .limit
-            .decide(&side.counter_under(context.limit, since), context.at, TokenRequest::PEEK)
-            .remaining;
+        let counter = side.counter_under(context.spec, context.at);
+        let left = context.spec.limit.decide(&counter, context.at, TokenRequest::PEEK).remaining;
         let remainder = side.remainder_at(context.at);
         let parts = (u128::from(left) * u128::from(self.regions_on_side())).saturating_sub(remainder.into());
         saturate(parts / u128::from(self.regions())).saturating_sub(context.leased).min(context.left)
@@ -200,7 +193,7 @@ impl Guard {
             && !matches!(event.change, Change::Claim { .. })
             && event.spec == self.spec
         {
-            side.convert(&self.spec, self.spec_since);
+            side.convert(&self.spec, at);
         }
         let (regions_on_side, limit) = (self.regions_on_side(), &self.spec.limit);
         // Usage outside the side counts once, like that from before the partition.
@@ -281,9 +274,6 @@ impl Guard {
     /// Follows a change of rules, or a caller's limit.
     pub(super) fn set_spec(&mut self, spec: &Arc<LimitSpec>, at: Stamp) {
         if spec.version >= self.spec.version {
-            if !spec.limit.has_same_parameters(&self.spec.limit) {
-                self.spec_since = at;
-            }
             self.spec = Arc::clone(spec);
             self.side.iter_mut().for_each(|side| side.follow(spec, at));
         }

@@ -68,6 +68,12 @@ impl Shard {
             } else {
                 self.apply_event(frame.from_region, event, at);
             }
+            let regions = (frame.from_region, self.replication.own_region());
+            if let Some(guard) = self.replication.guards.get_mut(&event.key)
+                && guard.follow_member(regions, event.version, at)
+            {
+                self.replication.guards_to_update.insert(event.key);
+            }
         }
         let (own, links) = (self.replication.own_region(), &mut self.replication.links);
         // Only now, because a reset is compared with the events that its sender had not seen.

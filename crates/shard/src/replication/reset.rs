@@ -114,6 +114,7 @@ impl Shard {
             let yet_to_arrive = self.pending_remote_credit(key, at);
             let (has_dates, usage) = (self.has_dates(key, &spec, at), self.dated_usage(key, &spec, at));
             let (mut removed, run_starts) = (bounded(&usage), run_starts(&usage));
+            let of_side = if has_dates { removed.clone() } else { vec![Usage { at, units }] };
             let resets = self.resets(key, &spec, at);
             // A peer may have missed the earlier resets in the total, or forgotten them.
             if has_dates && resets.total.units > 0 {
@@ -134,8 +135,7 @@ impl Shard {
                 0,
                 at,
             );
-            let usage = if has_dates { bounded(&usage) } else { vec![Usage { at, units }] };
-            self.credit_side(region, key, &spec, &usage);
+            self.credit_side(region, key, &spec, &of_side);
             let received_count = self.replication.links.iter().map(|link| link.received_count).collect();
             self.export(key, &spec, at, Change::Reset { total, id, received_count, removed, run_starts });
         } else if let Some(until) = self.takeovers_charged_until()

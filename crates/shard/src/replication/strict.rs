@@ -211,13 +211,13 @@ impl Shard {
         spec: &'a LimitSpec,
         at: Stamp,
     ) -> (GuardContext<'a>, Decision) {
-        let (counter, peek) = self.counter_at(key, spec, at).expect("a counter without a copy is stored");
+        let (spec, peek) = self.peek_with(None, key, spec, at).expect("a counter without a copy is stored");
         let (links, own_region, leased) = (
             &self.replication.links,
             self.replication.own_region(),
             self.ledger.outstanding(key, at).units(),
         );
-        (GuardContext { links, own_region, at, limit: counter.limit, left: peek.remaining, leased }, peek)
+        (GuardContext { links, own_region, at, spec, left: peek.remaining, leased }, peek)
     }
 
     fn admissible(&self, key: Key, spec: &LimitSpec, context: GuardContext<'_>) -> Admissible {

@@ -7,13 +7,15 @@
 //! Invariant: a side only shrinks until everything that it admitted is stable, so two sides never count on the same region.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::sync::Arc;
 
-use leasehold_limit::{Limit, Outstanding, State, TokenRequest};
+use leasehold_limit::{Outstanding, State, TokenRequest};
 use leasehold_model::{Nanos, Stamp};
 
 use super::{ACK_TIMEOUT, Guard, GuardContext, Regions, UnstableEvents, saturate};
 use crate::LimitSpec;
+use crate::carried::callers_limit_since;
 use crate::replication::codec::codec;
 use crate::replication::event::Charge;
 use crate::replication::import::record_peer_charge;
@@ -31,6 +33,8 @@ pub(super) struct Side {
     pub(super) since: Stamp,
     /// The limit that `counter` is stored under.
     pub(super) spec: Arc<LimitSpec>,
+    /// When `counter` was last converted from another limit.
+    converted_at: Stamp,
     /// It leaves out leased units until they are spent.
     pub(super) counter: State,
     /// What `counter` lacks, in k-ths of a unit.
@@ -41,7 +45,7 @@ pub(super) struct Side {
     former_members: Regions,
 }
 
-codec!(Side { excluded, since, spec, counter, remainder, versions, former_members });
+codec!(Side { excluded, since, spec, converted_at, counter, remainder, versions, former_members });
 
 impl Side {
     /// The remainder, until a whole unit in its place would have stopped counting.
@@ -52,18 +56,28 @@ impl Side {
         if self.remainder > 0 && from < at && from.after(lasts()) <= at { 0 } else { self.remainder }
     }
 
-    pub(super) fn counter_under(&self, limit: &Limit, since: Stamp) -> Cow<'_, State> {
-        let mut counter = Cow::Borrowed(&self.counter);
-        if !limit.has_same_parameters(&self.spec.limit) {
-            limit.carry_over(&self.spec.limit, counter.to_mut(), since.max(self.since));
+    /// The counter under `spec`, converted as a stored counter would be.
+    pub(super) fn counter_under(&self, spec: &LimitSpec, at: Stamp) -> Cow<'_, State> {
+        let old = &self.spec.limit;
+        if spec.limit.has_same_parameters(old) {
+            return Cow::Borrowed(&self.counter);
+        } else if old.fresh_at(&self.counter) <= at {
+            return Cow::Owned(spec.limit.fresh());
         }
-        counter
+        let since = match spec.version.cmp(&self.spec.version) {
+            Ordering::Less => at,
+            Ordering::Equal => callers_limit_since((old, self.converted_at), &self.counter, spec, at),
+            Ordering::Greater => spec.since.min(at),
+        };
+        let mut counter = self.counter.clone();
+        spec.limit.carry_over(old, &mut counter, since.max(self.since));
+        Cow::Owned(counter)
     }
 
-    pub(super) fn convert(&mut self, spec: &Arc<LimitSpec>, since: Stamp) {
+    pub(super) fn convert(&mut self, spec: &Arc<LimitSpec>, at: Stamp) {
         if spec.version >= self.spec.version {
-            if let Cow::Owned(counter) = self.counter_under(&spec.limit, since) {
-                self.counter = counter;
+            if let Cow::Owned(counter) = self.counter_under(spec, at) {
+                (self.counter, self.converted_at) = (counter, at);
             }
             self.spec = Arc::clone(spec);
         }
@@ -137,6 +151,25 @@ impl Guard {
         passing.fold(0, |set, (region, _)| set | 1 << region) & !self.excluded()
     }
 
+    /// Lists any event of a member that has announced a side as unstable, even one without units, and returns whether it did.
+    /// Without such an event this region would not join that side, or would leave it, and the member would exclude it in turn.
+    pub(in crate::replication) fn follow_member(
+        &mut self,
+        (origin, own_region): (usize, usize),
+        version: u64,
+        at: Stamp,
+    ) -> bool {
+        let announced = self.claims[origin].claim.excluded;
+        let is_listed = |last: &UnstableEvents| (last.origin, last.version) == (origin, version);
+        let follows = announced != 0
+            && announced >> own_region & 1 == 0
+            && !self.is_excluded(origin)
+            && !self.unstable_events.last().is_some_and(is_listed);
+        let noted = UnstableEvents { origin, version, applied_at: at, ..UnstableEvents::default() };
+        self.unstable_events.extend(follows.then_some(noted));
+        follows
+    }
+
     /// The members that have kept an event unstable for too long.
     pub(super) fn silent(&self, context: GuardContext<'_>) -> Regions {
         let Some(oldest) = self.unstable_within_side(context).next() else { return 0 };
@@ -202,6 +235,7 @@ impl Guard {
                 excluded,
                 since: at,
                 spec,
+                converted_at: at,
                 counter,
                 remainder: 0,
                 versions: vec![0; self.claims.len()],
@@ -250,7 +284,7 @@ impl Guard {
                     && announced.claim.units > 0
                     && self.spec.limit.period() > side.spec.limit.period()
                 {
-                    side.convert(&self.spec, self.spec_since);
+                    side.convert(&self.spec, at);
                 }
                 let charge = Charge::new(self.part_of_side(region), 0, at);
                 self.charge_side(charge, self.regions(), at, at);

@@ -230,18 +230,23 @@ fn a_side_claims_under_a_callers_new_limit() {
 
 #[test]
 fn a_used_up_side_refills_under_a_callers_shorter_period() {
-    for algorithm in algorithms(900) {
-        let mut peers = Peers::new(3, limit(algorithm.clone(), 900, YEAR), Consistency::Strict);
+    for (algorithm, refused_cost) in
+        algorithms(900).into_iter().flat_map(|one| [(one.clone(), 0), (one, 400)])
+    {
+        let own = limit(algorithm.clone(), 900, YEAR);
+        let mut peers = Peers::new(3, own.clone(), Consistency::Strict);
         peers.use_up(0, NO_LINKS);
-        peers.set_limit(limit(algorithm.clone(), 900, 2));
         peers.admitted.clear();
 
         for _ in 0..200 {
-            peers.check(0, 100);
+            for (sent, cost) in [(own.clone(), refused_cost), (limit(algorithm.clone(), 900, 2), 100)] {
+                peers.set_limit(sent);
+                peers.check(0, cost);
+            }
             peers.round(NO_LINKS);
         }
 
-        assert!((700..=1_800).contains(&peers.total()), "{algorithm:?}: {}", peers.total());
+        assert!((700..=1_800).contains(&peers.total()), "{algorithm:?}, {refused_cost}: {}", peers.total());
     }
 }
 
@@ -321,10 +326,12 @@ fn another_regions_refused_caller_frees_nothing_of_a_side() {
 
 #[test]
 fn the_survivors_share_one_side_if_only_one_has_a_lost_regions_last_acknowledgement() {
-    for (idle_rounds, caller) in [(50, 0), (50, 1), (600, 0), (600, 1)] {
+    for (uninformed, idle_rounds, caller) in
+        [(1, 50, 0), (1, 50, 1), (1, 600, 0), (1, 600, 1), (0, 600, 0), (0, 2_000, 1)]
+    {
         let mut peers = Peers::new(3, quota(900), Consistency::Strict);
         peers.check(0, 9);
-        peers.rounds(10, |from, to| (from, to) != (2, 1));
+        peers.rounds(10, |from, to| (from, to) != (2, uninformed));
         peers.rounds(idle_rounds, WITHOUT_REGION_2);
 
         peers.use_up(caller, WITHOUT_REGION_2);
@@ -383,4 +390,53 @@ fn a_peer_that_resumes_with_its_clock_behind_is_soon_redated() {
         remaining = peers.check(0, 0);
     }
     assert!(remaining < 885, "{remaining}");
+}
+
+#[test]
+fn the_survivors_keep_one_side_under_sparse_requests() {
+    for seed in 0..if is_nightly() { 8_000 } else { 200 } {
+        let mut below = seeded_draws(seed);
+        let mut index = |bound: usize| usize::try_from(below(bound as u64)).expect("small");
+        let (regions, seconds, gap) = (3 + index(3), [2, 60, YEAR][index(3)], [20, 100, 120, 160][index(4)]);
+        let limit = limit(algorithms(900)[index(4)].clone(), 900, seconds);
+        let mut peers = Peers::new(regions, limit, Consistency::Strict);
+        let is_up = |from, to| from != 0 && to != 0;
+        // Region 0 is lost just after a request, and only some get its last frames.
+        peers.check(index(regions), 1);
+        peers.rounds(index(3) as u64, |_, _| true);
+        let informed = index(1 << regions);
+        peers.round(|from, to| is_up(from, to) || informed >> to & 1 == 1);
+        for _ in 0..10 {
+            peers.rounds(gap + index(20) as u64, is_up);
+            peers.check(1 + index(regions - 1), 1);
+        }
+        let (before, caller) = (peers.total(), 1 + index(regions - 1));
+        let most_of_their_part = 900 * (regions as u64 - 1) / regions as u64 - 60;
+
+        for _ in 0..120 {
+            peers.round(is_up);
+            peers.check(caller, if peers.total() == before { most_of_their_part } else { 0 });
+        }
+
+        assert!(peers.total() > before, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_survivor_stays_on_its_side_for_a_charge_that_has_expired_on_its_way() {
+    let limit = limit(Algorithm::FixedWindow(Window::Epoch), 900, 2);
+    for windows in 2..6 {
+        let mut peers = Peers::new(3, limit.clone(), Consistency::Strict);
+        peers.check(0, 1);
+        peers.rounds(19 + 40 * windows, WITHOUT_REGION_2);
+        peers.check(0, 1);
+        peers.rounds(90, WITHOUT_REGION_2);
+
+        for _ in 0..120 {
+            peers.check(0, if peers.total() == 2 { 500 } else { 0 });
+            peers.round(WITHOUT_REGION_2);
+        }
+
+        assert_eq!(peers.total(), 502, "after {windows} windows");
+    }
 }
