@@ -71,6 +71,8 @@ pub(super) struct UnstableEvents {
     pub(super) until: Stamp,
     /// The regions outside a former side that may have treated it as stable.
     excluded: Regions,
+    /// It holds nothing, and is listed for [`ACK_TIMEOUT`] only to [follow its origin](Guard::follow_member) into a side.
+    is_followed: bool,
 }
 
 codec!(Guard { spec, claims, own_claim, unstable_events, side, overcounted_until });
@@ -84,7 +86,8 @@ codec!(UnstableEvents {
     units,
     claim_increase,
     until,
-    excluded
+    excluded,
+    is_followed
 });
 
 /// What a guard needs to know of its shard and counter.
@@ -260,7 +263,8 @@ impl Guard {
         }
         let group =
             |events: &UnstableEvents| (events.origin, events.version, events.applied_at, events.charged_at);
-        match self.unstable_events.last_mut().filter(|last| group(last) == group(&noted)) {
+        match self.unstable_events.last_mut().filter(|last| !last.is_followed && group(last) == group(&noted))
+        {
             Some(last) => {
                 last.units = last.units.saturating_add(noted.units);
                 last.unclaimed_units = last.unclaimed_units.saturating_add(noted.unclaimed_units);
@@ -293,7 +297,7 @@ impl Guard {
         for events in std::mem::take(&mut self.unstable_events) {
             let is_old = context.at.since(events.applied_at) >= ACK_TIMEOUT;
             if context.lacking(events.origin, events.version) != 0 {
-                if !is_old || !self.is_stable(&events, context) {
+                if !is_old || !(events.is_followed || self.is_stable(&events, context)) {
                     self.unstable_events.push(events);
                     continue;
                 } else if let Some(side) = &mut self.side {

@@ -27,6 +27,7 @@ struct Peers {
     key: Key,
     limit: Limit,
     version: RulesVersion,
+    since: Stamp,
     shards: Vec<(Shard, Streams)>,
     /// Frames on their way, at `from * regions + to`.
     links: Vec<VecDeque<Frame>>,
@@ -43,6 +44,7 @@ impl Peers {
         Self {
             limit,
             version: RulesVersion(1),
+            since: Stamp::ZERO,
             key: KEY,
             shards,
             links: vec![VecDeque::new(); regions * regions],
@@ -80,7 +82,7 @@ impl Peers {
 
     fn spec(&self, operation: Operation) -> LimitSpec {
         let limit = self.limit.clone().with_operation(operation);
-        LimitSpec { tenant: TenantId(1), version: self.version, since: Stamp::ZERO, limit }
+        LimitSpec { tenant: TenantId(1), version: self.version, since: self.since, limit }
     }
 
     /// As [`Self::perform`], under a caller's request id.

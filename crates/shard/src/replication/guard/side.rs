@@ -7,7 +7,6 @@
 //! Invariant: a side only shrinks until everything that it admitted is stable, so two sides never count on the same region.
 
 use std::borrow::Cow;
-use std::cmp::Ordering;
 use std::sync::Arc;
 
 use leasehold_limit::{Outstanding, State, TokenRequest};
@@ -33,8 +32,8 @@ pub(super) struct Side {
     pub(super) since: Stamp,
     /// The limit that `counter` is stored under.
     pub(super) spec: Arc<LimitSpec>,
-    /// When `counter` was last converted from another limit.
-    converted_at: Stamp,
+    /// When `counter` was last converted or charged for a claim. A caller's shorter period applies from then at the earliest.
+    dated_at: Stamp,
     /// It leaves out leased units until they are spent.
     pub(super) counter: State,
     /// What `counter` lacks, in k-ths of a unit.
@@ -45,7 +44,7 @@ pub(super) struct Side {
     former_members: Regions,
 }
 
-codec!(Side { excluded, since, spec, converted_at, counter, remainder, versions, former_members });
+codec!(Side { excluded, since, spec, dated_at, counter, remainder, versions, former_members });
 
 impl Side {
     /// The remainder, until a whole unit in its place would have stopped counting.
@@ -56,7 +55,7 @@ impl Side {
         if self.remainder > 0 && from < at && from.after(lasts()) <= at { 0 } else { self.remainder }
     }
 
-    /// The counter under `spec`, converted as a stored counter would be.
+    /// The counter under `spec`. A caller's limit applies from the same time as it would to a stored counter.
     pub(super) fn counter_under(&self, spec: &LimitSpec, at: Stamp) -> Cow<'_, State> {
         let old = &self.spec.limit;
         if spec.limit.has_same_parameters(old) {
@@ -64,11 +63,9 @@ impl Side {
         } else if old.fresh_at(&self.counter) <= at {
             return Cow::Owned(spec.limit.fresh());
         }
-        let since = match spec.version.cmp(&self.spec.version) {
-            Ordering::Less => at,
-            Ordering::Equal => callers_limit_since((old, self.converted_at), &self.counter, spec, at),
-            Ordering::Greater => spec.since.min(at),
-        };
+        let is_callers = spec.version == self.spec.version;
+        let since =
+            if is_callers { callers_limit_since((old, self.dated_at), &self.counter, spec, at) } else { at };
         let mut counter = self.counter.clone();
         spec.limit.carry_over(old, &mut counter, since.max(self.since));
         Cow::Owned(counter)
@@ -77,7 +74,7 @@ impl Side {
     pub(super) fn convert(&mut self, spec: &Arc<LimitSpec>, at: Stamp) {
         if spec.version >= self.spec.version {
             if let Cow::Owned(counter) = self.counter_under(spec, at) {
-                (self.counter, self.converted_at) = (counter, at);
+                (self.counter, self.dated_at) = (counter, at);
             }
             self.spec = Arc::clone(spec);
         }
@@ -165,28 +162,36 @@ impl Guard {
             && announced >> own_region & 1 == 0
             && !self.is_excluded(origin)
             && !self.unstable_events.last().is_some_and(is_listed);
-        let noted = UnstableEvents { origin, version, applied_at: at, ..UnstableEvents::default() };
+        let noted = UnstableEvents {
+            origin,
+            version,
+            applied_at: at,
+            is_followed: true,
+            ..UnstableEvents::default()
+        };
         self.unstable_events.extend(follows.then_some(noted));
         follows
     }
 
     /// The members that have kept an event unstable for too long.
     pub(super) fn silent(&self, context: GuardContext<'_>) -> Regions {
-        let Some(oldest) = self.unstable_within_side(context).next() else { return 0 };
-        let since = self.side.as_ref().map_or(Stamp::ZERO, |side| side.since).max(oldest.applied_at);
-        // One that has excluded this region will not agree, because sides only shrink.
-        let dissenters = if self.side.is_none() {
-            0
-        } else if context.at.since(since) >= AGREEMENT_TIMEOUT {
-            self.dissenters(context.own_region)
-        } else {
-            self.members_announcing(context.own_region, |excluded| excluded >> context.own_region & 1 == 1)
+        let (own, mut unstable) = (context.own_region, self.unstable_within_side(context));
+        let oldest = unstable.find(|events| !events.is_followed).map(|events| events.applied_at);
+        let dissenters = match (&self.side, oldest) {
+            (Some(side), Some(oldest)) if context.at.since(side.since.max(oldest)) >= AGREEMENT_TIMEOUT => {
+                self.dissenters(own)
+            }
+            // One that has excluded this region will not agree, because sides only shrink.
+            (Some(_), Some(_)) => self.members_announcing(own, |excluded| excluded >> own & 1 == 1),
+            _ => 0,
         };
         let overdue = self
             .unstable_events
             .iter()
             .take_while(|events| context.at.since(events.applied_at) >= ACK_TIMEOUT);
-        overdue.fold(dissenters, |set, events| set | self.blamed_for(events, oldest.applied_at, context))
+        overdue.fold(dissenters, |set, events| {
+            set | self.blamed_for(events, oldest.unwrap_or(context.at), context)
+        })
     }
 
     /// The members to exclude for overdue events. If another region's have not reached a third, either one can be lost. A
@@ -202,7 +207,9 @@ impl Guard {
             0
         } else if origin == own {
             lacking
-        } else if announced >> own & 1 == 1 || context.at.since(events.applied_at) >= timeout {
+        } else if !events.is_followed
+            && (announced >> own & 1 == 1 || context.at.since(events.applied_at) >= timeout)
+        {
             1 << origin
         } else {
             lacking & announced
@@ -235,7 +242,7 @@ impl Guard {
                 excluded,
                 since: at,
                 spec,
-                converted_at: at,
+                dated_at: at,
                 counter,
                 remainder: 0,
                 versions: vec![0; self.claims.len()],
@@ -279,12 +286,12 @@ impl Guard {
             let announced = self.claims[region];
             if self.is_excluded(region) && !announced.is_written_off && announced.until <= at {
                 self.claims[region].is_written_off = true;
-                // It may have been spent under a caller's longer period.
-                if let Some(side) = &mut self.side
-                    && announced.claim.units > 0
-                    && self.spec.limit.period() > side.spec.limit.period()
-                {
-                    side.convert(&self.spec, at);
+                if let Some(side) = self.side.as_mut().filter(|_| announced.claim.units > 0) {
+                    // It may have been spent under a caller's longer period.
+                    if self.spec.limit.period() > side.spec.limit.period() {
+                        side.convert(&self.spec, at);
+                    }
+                    side.dated_at = at;
                 }
                 let charge = Charge::new(self.part_of_side(region), 0, at);
                 self.charge_side(charge, self.regions(), at, at);

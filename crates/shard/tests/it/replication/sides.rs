@@ -440,3 +440,59 @@ fn a_survivor_stays_on_its_side_for_a_charge_that_has_expired_on_its_way() {
         assert_eq!(peers.total(), 502, "after {windows} windows");
     }
 }
+
+#[test]
+fn a_shorter_period_does_not_free_a_claim_that_is_written_off_after_the_change() {
+    for (old, new) in
+        yearly_limits(900).into_iter().flat_map(|old| algorithms(900).map(|new| (old.clone(), new)))
+    {
+        for version in [1, 2] {
+            let mut peers = Peers::new(3, old.clone(), Consistency::Strict);
+            peers.pass(56_000);
+            peers.check(2, 600);
+            peers.rounds(4, |_, _| true);
+            peers.check(0, 1);
+            peers.check(1, 1);
+            peers.rounds(50, NO_LINKS);
+            peers.set_limit(limit(new.clone(), 900, 60));
+            (peers.version, peers.since) = (RulesVersion(version), peers.at);
+            peers.admitted.clear();
+            // The claim is spent just after the next minute has begun.
+            peers.rounds(8, NO_LINKS);
+            peers.check(2, 600);
+            peers.rounds(110, NO_LINKS);
+
+            for region in [0, 1, 2].repeat(90) {
+                peers.check(region, 10);
+            }
+
+            assert!(peers.is_within_limit(), "{old:?}, {new:?}, {version}: {}", peers.total());
+        }
+    }
+}
+
+#[test]
+fn idle_survivors_stop_announcing_sides() {
+    for seed in 0..if is_nightly() { 2_000 } else { 100 } {
+        let mut below = seeded_draws(seed);
+        let mut index = |bound: usize| usize::try_from(below(bound as u64)).expect("small");
+        let (regions, limit) = (4 + index(2), limit(algorithms(900)[index(4)].clone(), 900, 2));
+        let mut peers = Peers::new(regions, limit, Consistency::Strict);
+        let pass = |peers: &mut Peers, steps: usize, step_ms: u64, away: usize| {
+            for _ in 0..steps {
+                peers.pass(step_ms);
+                peers.round(|from, to| ![from, to].iter().any(|region| [0, away].contains(region)));
+            }
+            peers.shards.iter().map(|(shard, _)| shard.replication().backlog()).sum::<usize>()
+        };
+        for _ in 0..4 {
+            peers.check(index(regions), 1);
+            pass(&mut peers, index(16), 150, index(regions));
+            pass(&mut peers, index(40), 150, 0);
+        }
+
+        let [earlier, later] = [500, 200].map(|steps| pass(&mut peers, steps, 450, 0));
+
+        assert_eq!(earlier, later, "seed {seed}");
+    }
+}
