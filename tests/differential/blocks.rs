@@ -145,3 +145,25 @@ fn the_costs_of_two_counters_under_one_override_are_not_summed() {
         assert!(matches!(retry, Some(RetryAfter::In(wait)) if wait.secs_ceil() == 61), "{retry:?}");
     });
 }
+
+#[test]
+fn a_refund_under_the_id_of_a_blocked_reservation_credits_nothing() {
+    let text = rules(&["limit: 100/year", "limit: 200/year"]);
+    for (regions, seed) in [(1, 0), (1, 1), (3, 2), (3, 3)] {
+        simulate(async {
+            let world = World::new(regions, seed, &text);
+            let call = Call { id: Some(1), ..Call::check("a", 20) };
+            world.send(0, &Call::check("a", 50)).await;
+            world.set_override("a", "blocked");
+            let refused = call.reserve(&world.processes[0]).await.expect("an answer");
+            assert!(refused.answer.verdict == Verdict::OverLimit && refused.reservation.is_none());
+
+            world.send(0, &call.clone().recording(Usage::Refund)).await;
+
+            world.set_rules(&text);
+            assert_eq!(world.remaining("a").await, [50], "{regions} regions");
+            let retried = call.reserve(&world.processes[0]).await.expect("an answer");
+            assert!(retried.reservation.is_some(), "its id stays free");
+        });
+    }
+}

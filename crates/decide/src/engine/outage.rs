@@ -67,13 +67,14 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if self.host.is_offline(planner.book) {
             return plan.demands().iter().map(|demand| demand.key).collect();
         }
+        let records_usage = plan.records_usage();
         // Reports and refunds go on past their deadline, so they survive a short outage.
-        let outlasts_outage = plan.records_usage()
+        let outlasts_outage = records_usage
             && (planner.options.report_or_refund.is_some()
                 || planner.request.request_id.is_some()
                 || plan.usage_to_send_in_outage().next().is_some());
         // A disconnected sidecar fails at once, so no breaker opens. It would keep any refund for its next connection.
-        let is_disconnected = plan.records_usage() && !outlasts_outage && self.authority.is_disconnected();
+        let is_disconnected = records_usage && !outlasts_outage && self.authority.is_disconnected();
         if !self.breaker.is_probing() && !is_disconnected {
             return Vec::new();
         }

@@ -198,13 +198,14 @@ impl Planner<'_> {
         // A blocked counter still records usage, and refusals under an id, whose refunds must credit nothing.
         let records_refusal = self.request.request_id.is_some()
             && position.cost > 0
-            && position.hold.is_none()
+            && !matched.rule.is_concurrency()
             && !matched.rule.shadow;
         let is_recorded =
             records_refusal || self.usage(&matched.rule, position.descriptor, position.cost).is_some();
         let counted = is_recorded.then(|| caller_limits.unblocked(&matched)).flatten();
         let fixed = answer(matched, Outcome::Decided(fixed));
         let Some(counted) = counted else { return Ok(fixed) };
+        let position = AnswerPosition { hold: None, ..position };
         plan.refused |= fixed.violated();
         plan.blocked.push((position, fixed));
         let outcome = self.add(plan, &counted, key, position, copy_choice, KEEP_STORED_LIMIT)?;
@@ -241,9 +242,7 @@ impl Planner<'_> {
         } else {
             rule.lease
         };
-        let fails_open = rule.on_unavailable == OnUnavailable::Allow
-            || shadow
-            || rule.ratelimit().is_some_and(|settings| !settings.declares_failure_mode());
+        let fails_open = rule.on_unavailable == OnUnavailable::Allow || shadow;
         // A late report gets an error, and without an id its retry would count too.
         let may_be_sent_again = self.options.report_or_refund.is_some()
             && self.request.request_id.is_none()
