@@ -353,7 +353,7 @@ components:
         application/problem+json:
           schema: { $ref: "#/components/schemas/Problem" }
     Reset:
-      description: How many counters held anything.
+      description: How many counters held anything. After a lost reply, the reset is applied again, and this counts only the last time.
       content:
         application/json:
           schema: { type: object, required: [reset], properties: { reset: { type: integer } } }

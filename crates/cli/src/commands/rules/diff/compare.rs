@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leasehold_limit::rules::{Dimension, Domain, Rule};
 use similar::TextDiff;
 
-use crate::commands::rules::fields::{Values, rule_fields};
+use crate::commands::rules::fields::{Values, rule_fields, when};
 
 /// Unchanged lines around a change.
 const CONTEXT_LINES: usize = 3;
@@ -94,7 +94,7 @@ impl DomainDiff {
     }
 }
 
-/// Warns of the changes after which usage no longer counts, although its rule stays.
+/// Warns of the changes after which usage no longer counts, although its rule stays or is only renamed.
 pub(super) fn usage_warnings(old: &Domain, new: &Domain) -> Vec<String> {
     let warning =
         |is_affected: fn(&Rule, &Rule) -> bool, effect: &str| warning_for(old, new, is_affected, effect);
@@ -118,7 +118,31 @@ pub(super) fn usage_warnings(old: &Domain, new: &Domain) -> Vec<String> {
         },
         "reservation_ttl is shorter for open slots too, so those that are not renewed that often no longer count",
     );
-    [resharded, regrouped, switched, shortened].into_iter().flatten().collect()
+    let has_other_values =
+        |old: &Rule, new: &Rule| !new.per.is_empty() && old.normalization() != new.normalization();
+    let normalized = affected_rules(&by_name(Some(old)), new, has_other_values).next().map(|rule| {
+        format!(
+            "{}: normalize has changed, so values that get another normal form lose their usage so far",
+            rule.domain
+        )
+    });
+    [resharded, regrouped, switched, shortened, normalized, rename_warning(old, new)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+/// A new rule counts as renamed if a removed one had its conditions, limit and key.
+fn rename_warning(old: &Domain, new: &Domain) -> Option<String> {
+    let identity = |rule: &Rule| (when(rule, Values::Unredacted), summary(rule));
+    let removed = old.rules.iter().filter(|rule| new.rule(&rule.name).is_none());
+    let removed: BTreeSet<_> = removed.map(|rule| identity(rule)).collect();
+    // The rules of a ratelimit file are counted by their descriptors, whatever their names.
+    let is_renamed = |rule: &&Arc<Rule>| {
+        rule.ratelimit().is_none() && old.rule(&rule.name).is_none() && removed.contains(&identity(rule))
+    };
+    let effect = "renamed, so the usage so far no longer counts; change the name back to restore that usage";
+    naming(new.rules.iter().filter(is_renamed), effect)
 }
 
 /// Warns of changes of `scope`. They lose usage only in a cluster with regions.
@@ -128,16 +152,18 @@ pub(super) fn scope_warning(old: &Domain, new: &Domain) -> Option<String> {
     warning_for(old, new, |old, new| old.scope != new.scope, effect)
 }
 
-/// Names the affected rules before the `effect`. `None` if there are none.
 fn warning_for(
     old: &Domain,
     new: &Domain,
     is_affected: fn(&Rule, &Rule) -> bool,
     effect: &str,
 ) -> Option<String> {
-    let old_rules = by_name(Some(old));
-    let affected = affected_rules(&old_rules, new, is_affected);
-    let names: Vec<_> = affected.map(|rule| format!("{}/{}", rule.domain, rule.name)).collect();
+    naming(affected_rules(&by_name(Some(old)), new, is_affected), effect)
+}
+
+/// Names the rules before the `effect`. `None` if there are none.
+fn naming<'a>(rules: impl Iterator<Item = &'a Arc<Rule>>, effect: &str) -> Option<String> {
+    let names: Vec<_> = rules.map(|rule| format!("{}/{}", rule.domain, rule.name)).collect();
     (!names.is_empty()).then(|| format!("{}: {effect}", names.join(", ")))
 }
 

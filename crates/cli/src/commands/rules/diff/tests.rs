@@ -234,3 +234,23 @@ fn shared_and_reordered_wildcards_are_in_the_json_with_one_entry_for_each_name()
         json!([{ "rule": "n.v_ab*", "fields": [sharing, order] }])
     );
 }
+
+#[test]
+fn a_renamed_rule_and_other_normal_forms_get_a_warning() {
+    let domain = |(rule, top_level): (&str, &str)| {
+        let text = format!("{{ domain: api, limits: [{{ {rule}, per: [user] }}], {top_level} }}");
+        rules::parse("f", &text, &DUMMY_KEY_SECRET).unwrap()
+    };
+    let old = domain(("name: r, limit: 5/day", ""));
+    for (new, expected) in [
+        (("name: s, limit: 5/day", ""), Some("api/s: renamed")),
+        (("name: s, limit: 9/s", ""), None),
+        (("name: r, limit: 5/day", "normalize: { user: lowercase }"), Some("api: normalize has changed")),
+    ] {
+        let warnings = compare::usage_warnings(&old, &domain(new)).concat();
+        assert!(
+            expected.map_or(warnings.is_empty(), |start| warnings.starts_with(start)),
+            "{new:?}: {warnings}"
+        );
+    }
+}
