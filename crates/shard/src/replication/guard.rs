@@ -15,7 +15,7 @@ use std::sync::Arc;
 use leasehold_limit::{State, TokenRequest};
 use leasehold_model::{Nanos, Stamp};
 
-use self::side::Side;
+use self::side::{AGREEMENT_TIMEOUT, Side};
 use super::claim::{Claim, OwnClaim, usable_until};
 use super::codec::codec;
 use super::dated_credit::{Usage, credit_no_newer_usage};
@@ -71,7 +71,8 @@ pub(super) struct UnstableEvents {
     pub(super) until: Stamp,
     /// The regions outside a former side that may have treated it as stable.
     excluded: Regions,
-    /// It holds nothing, and is listed for [`ACK_TIMEOUT`] only to [follow its origin](Guard::follow_member) into a side.
+    /// It holds nothing, and is listed only to [follow its origin](Guard::follow_member) into a side. It keeps that side for
+    /// [`AGREEMENT_TIMEOUT`], or the announcements of other followers would start the next.
     is_followed: bool,
 }
 
@@ -295,7 +296,8 @@ impl Guard {
         }
         // Events stay listed for a while, so that the side's versions lag and become stable under steady traffic too.
         for events in std::mem::take(&mut self.unstable_events) {
-            let is_old = context.at.since(events.applied_at) >= ACK_TIMEOUT;
+            let listed_for = if events.is_followed { AGREEMENT_TIMEOUT } else { ACK_TIMEOUT };
+            let is_old = context.at.since(events.applied_at) >= listed_for;
             if context.lacking(events.origin, events.version) != 0 {
                 if !is_old || !(events.is_followed || self.is_stable(&events, context)) {
                     self.unstable_events.push(events);

@@ -20,7 +20,7 @@ use crate::replication::event::Charge;
 use crate::replication::import::record_peer_charge;
 
 /// The time in which the members of a side notice a partition too, and announce the same side.
-const AGREEMENT_TIMEOUT: Nanos = Nanos(2 * ACK_TIMEOUT.0);
+pub(super) const AGREEMENT_TIMEOUT: Nanos = Nanos(2 * ACK_TIMEOUT.0);
 
 /// A region is excluded if the last event of an idle counter stays unstable for this long. Any new request shows much sooner
 /// which region is lost.

@@ -473,7 +473,7 @@ fn a_shorter_period_does_not_free_a_claim_that_is_written_off_after_the_change()
 
 #[test]
 fn idle_survivors_stop_announcing_sides() {
-    for seed in 0..if is_nightly() { 2_000 } else { 100 } {
+    for seed in 0..if is_nightly() { 2_000 } else { 250 } {
         let mut below = seeded_draws(seed);
         let mut index = |bound: usize| usize::try_from(below(bound as u64)).expect("small");
         let (regions, limit) = (4 + index(2), limit(algorithms(900)[index(4)].clone(), 900, 2));
