@@ -7,6 +7,7 @@
 //! Invariant: a side only shrinks until everything that it admitted is stable, so two sides never count on the same region.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use leasehold_limit::{Outstanding, State, TokenRequest};
@@ -32,7 +33,7 @@ pub(super) struct Side {
     pub(super) since: Stamp,
     /// The limit that `counter` is stored under.
     pub(super) spec: Arc<LimitSpec>,
-    /// When `counter` was last converted or charged for a claim. A caller's shorter period applies from then at the earliest.
+    /// When `counter` was last converted or charged for a claim. A shorter period applies from then at the earliest.
     dated_at: Stamp,
     /// It leaves out leased units until they are spent.
     pub(super) counter: State,
@@ -55,7 +56,7 @@ impl Side {
         if self.remainder > 0 && from < at && from.after(lasts()) <= at { 0 } else { self.remainder }
     }
 
-    /// The counter under `spec`. A caller's limit applies from the same time as it would to a stored counter.
+    /// The counter under `spec`. Another limit applies from the same time as it would to a stored counter.
     pub(super) fn counter_under(&self, spec: &LimitSpec, at: Stamp) -> Cow<'_, State> {
         let old = &self.spec.limit;
         if spec.limit.has_same_parameters(old) {
@@ -63,9 +64,11 @@ impl Side {
         } else if old.fresh_at(&self.counter) <= at {
             return Cow::Owned(spec.limit.fresh());
         }
-        let is_callers = spec.version == self.spec.version;
-        let since =
-            if is_callers { callers_limit_since((old, self.dated_at), &self.counter, spec, at) } else { at };
+        let since = match spec.version.cmp(&self.spec.version) {
+            Ordering::Less => at,
+            Ordering::Equal => callers_limit_since((old, self.dated_at), &self.counter, spec, at),
+            Ordering::Greater => spec.since.max(self.dated_at).min(at),
+        };
         let mut counter = self.counter.clone();
         spec.limit.carry_over(old, &mut counter, since.max(self.since));
         Cow::Owned(counter)

@@ -496,3 +496,21 @@ fn idle_survivors_stop_announcing_sides() {
         assert_eq!(earlier, later, "seed {seed}");
     }
 }
+
+#[test]
+fn an_idle_side_refills_at_a_new_rate_from_the_change_of_rules() {
+    let bucket = |n| limit(Algorithm::TokenBucket { burst: 900 }, n, 3_600);
+    for (old, new) in [(900, 9), (9, 900)] {
+        let mut peers = Peers::new(3, bucket(old), Consistency::Strict);
+        peers.use_up(0, NO_LINKS);
+        peers.set_limit(bucket(new));
+        (peers.version, peers.since) = (RulesVersion(2), peers.at);
+        peers.admitted.clear();
+        peers.pass(1_180_000);
+
+        peers.use_up(0, NO_LINKS);
+
+        // A third of the rate, for a third of an hour.
+        assert!(peers.total().abs_diff(new / 9) <= 1, "{} under {new}", peers.total());
+    }
+}
