@@ -102,6 +102,7 @@ overrides:
 domain: store-alone
 limits:
   - { name: store, per: [key], limit: 2/hour, absent: deny }
+  - { name: sharing, per: [key], limit: 2/hour, absent: share }
 ---
 domain: best-effort
 limits:

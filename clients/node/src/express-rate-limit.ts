@@ -129,7 +129,7 @@ function hitsOf(rule: MatchedRule | undefined): number {
   return rule ? rule.capacity - Number(rule.remaining) : 0;
 }
 
-/** Leaves out the rules that have a counter in `shared`, the answer to a request without a key. */
+/** Leaves out the rules that have hits in `shared`, the answer to a request without a key. */
 function without(rules: MatchedRule[], shared: Decision): MatchedRule[] {
-  return rules.filter(({ rule }) => !shared.matched.some((one) => one.rule === rule && one.remaining !== undefined));
+  return rules.filter(({ rule }) => !shared.matched.some((one) => one.rule === rule && hitsOf(one) > 0));
 }
