@@ -1,12 +1,13 @@
-//! The stamp of a counter's last conversion to another limit, [`StoredLimit::carried`](crate::StoredLimit::carried).
+//! The conversion of a counter to another limit, and its stamp, [`StoredLimit::carried`](crate::StoredLimit::carried).
 //!
-//! Invariant: it is a whole second, or one nanosecond later if the conversion may have *overcounted*: it kept usage that the
+//! Invariant: the stamp is a whole second, or one nanosecond later if the conversion may have *overcounted*: it kept usage that the
 //! new limit would have forgotten by then. Such usage refuses requests, but starts no lockout.
 
+use std::cmp::Ordering;
 use std::mem::discriminant;
 
 use leasehold_lease::recall::RefillSpeed;
-use leasehold_limit::{Algorithm, Limit, State};
+use leasehold_limit::{Algorithm, Limit, Outstanding, State};
 use leasehold_model::{Nanos, Stamp};
 
 use crate::{LimitSpec, Shard};
@@ -16,6 +17,22 @@ const OVERCOUNTED: Nanos = Nanos(1);
 const LAST_REPORTS_WITHIN: Nanos = Nanos::from_secs(1);
 
 impl Shard {
+    /// As [`convert`], at any feature level.
+    pub(crate) fn convert(
+        &self,
+        old: &LimitSpec,
+        new: &LimitSpec,
+        state: &mut State,
+        since: Stamp,
+        out: Outstanding<'_>,
+    ) {
+        if self.replication.has_feature_level_10() {
+            convert(old, new, state, since, out);
+        } else {
+            new.limit.carry_over_with_leases(&old.limit, state, since, out);
+        }
+    }
+
     /// The stamp of a counter that was converted from `old` to `new`, and is in `state` at `at`. `changed_at` is when a
     /// change of rules took effect, if that is the cause.
     pub(crate) fn carried_stamp(
@@ -44,23 +61,39 @@ impl Shard {
     }
 }
 
-/// From when a caller's limit applies to a counter in `state`, which is stored under another limit of the same rules version.
-/// Refused requests store nothing, so a limit that refills sooner must apply from a fixed time.
-pub(crate) fn callers_limit_since(
-    (old, carried): (&Limit, Stamp),
+/// From when `new` applies to a counter in `state`, which is stored under `old`. Another limit of the same rules version is a
+/// caller's. Refused requests store nothing, so a limit that refills sooner must apply from a fixed time.
+pub(crate) fn applies_since(
+    (old, carried): (&LimitSpec, Stamp),
     state: &State,
-    spec: &LimitSpec,
+    new: &LimitSpec,
     at: Stamp,
 ) -> Stamp {
-    if matches!(state, State::Bucket(_) | State::Queue(_)) {
+    match new.version.cmp(&old.version) {
+        Ordering::Greater => new.since.min(at),
         // From the counter's last change.
-        Stamp::ZERO
-    } else if spec.limit.period() < old.period() {
+        Ordering::Equal if matches!(state, State::Bucket(_) | State::Queue(_)) => Stamp::ZERO,
         // A window does not know when it last changed. Its last conversion keeps alternating periods from resetting it.
-        spec.since.max(carried).min(at)
-    } else {
-        at
+        Ordering::Equal if new.limit.period() < old.limit.period() => new.since.max(carried).min(at),
+        Ordering::Equal | Ordering::Less => at,
     }
+}
+
+/// Converts `state` as of `since`, as replicas do from feature level 10.
+pub(crate) fn convert(
+    old: &LimitSpec,
+    new: &LimitSpec,
+    state: &mut State,
+    since: Stamp,
+    out: Outstanding<'_>,
+) {
+    if new.version > old.version && new.limit.period() > old.limit.period() && matches!(state, State::Log(_))
+    {
+        // Only a charge drops a log's expired entries, which the longer period would count again.
+        old.limit.charge(state, since, 0);
+    }
+    new.limit.carry_over_with_leases(&old.limit, state, since, out);
+    new.limit.clip_beneath_debt(&old.limit, state, out.units());
 }
 
 /// Such a log may have had leases that are large for its new limit, and their usage is dated at its report.

@@ -5,12 +5,12 @@
 
 mod lockouts;
 
-use leasehold_limit::{Algorithm, Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest};
+use leasehold_limit::{Algorithm, Decision, Limit, Operation, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use smallvec::SmallVec;
 
-use crate::carried::{callers_limit_since, has_same_windows};
+use crate::carried::{applies_since, has_same_windows};
 use crate::intern::StoredLimit;
 use crate::lockout::LockingRefusal;
 use crate::replication::{is_pending, pending, units_that_must_fit};
@@ -214,42 +214,26 @@ impl Shard {
         }
         let out = self.ledger.outstanding(counter.key, at);
         let expiry = (out.units() == 0).then(|| stored_limit.limit.fresh_at(&state));
-        // A newer version applies from when it took effect, so that a denial, which stores nothing, affects no later answer.
+        let has_level_10 = self.replication.has_feature_level_10();
         let changed_at = (spec.version > stored_limit.version).then_some(spec.since.min(at));
-        // Another rate under the same rules version comes from the caller.
-        let is_callers_rate = spec.version == stored_limit.version
-            && self.replication.has_feature_level_10()
-            && out.units() == 0;
-        let since = if is_callers_rate {
-            callers_limit_since((&stored_limit.limit, counter.carried), &state, spec, at)
+        let is_callers_rate = spec.version == stored_limit.version && has_level_10 && out.units() == 0;
+        let since = if is_callers_rate || changed_at.is_some() {
+            applies_since((stored_limit, counter.carried), &state, spec, at)
         } else {
-            changed_at.unwrap_or(at)
+            at
         };
-        let is_longer = changed_at.is_some() && spec.limit.period() > stored_limit.limit.period();
-        if is_longer && matches!(state, State::Log(_)) && self.replication.has_feature_level_10() {
-            // Only a charge drops a log's expired entries, which the longer period would count again.
-            stored_limit.limit.charge(&mut state, since, 0);
-        }
         let is_recounted = is_callers_rate
             && match state {
                 State::Counter(_) => spec.limit.period() > stored_limit.limit.period(),
                 State::Window(_) => spec.limit.period() >= stored_limit.limit.period(),
                 State::Bucket(_) | State::Queue(_) | State::Log(_) => false,
             };
-        self.convert(&stored_limit.limit, &spec.limit, &mut state, since, out);
+        self.convert(stored_limit, spec, &mut state, since, out);
         // Older replicas cache other times.
-        let expires_in =
-            expiry.filter(|_| self.replication.has_feature_level_10()).map(|expiry| expiry.since(at));
+        let expires_in = expiry.filter(|_| has_level_10).map(|expiry| expiry.since(at));
         let carried =
             self.carried_stamp((&stored_limit.limit, counter.carried), (&spec.limit, changed_at), &state, at);
         TouchedCounter { state: Some(state), carried, expires_in, is_recounted, ..counter }
-    }
-
-    fn convert(&self, old: &Limit, new: &Limit, state: &mut State, at: Stamp, out: Outstanding<'_>) {
-        new.carry_over_with_leases(old, state, at, out);
-        if self.replication.has_feature_level_10() {
-            new.clip_beneath_debt(old, state, out.units());
-        }
     }
 
     /// Whether `tenant` may add a counter in addition to the `new` ones.
@@ -428,14 +412,14 @@ impl<'a> Evaluator<'a> {
         if self.shard.keeps_limit(stored_limit, spec) {
             return;
         }
-        let (old, at) = (stored_limit.limit.clone(), self.at);
+        let (old, at) = (stored_limit.clone(), self.at);
         let out = self.shard.ledger.outstanding(self.touched[i].key, at);
         let (shard, old_carried) = (self.shard, self.touched[i].carried);
         let state = self.owned_state(i);
-        if !old.has_same_parameters(&spec.limit) {
-            shard.convert(&old, &spec.limit, state, at, out);
+        if !old.limit.has_same_parameters(&spec.limit) {
+            shard.convert(&old, spec, state, at, out);
             self.touched[i].carried =
-                shard.carried_stamp((&old, old_carried), (&spec.limit, None), state, at);
+                shard.carried_stamp((&old.limit, old_carried), (&spec.limit, None), state, at);
         }
         self.touched[i].limit_ref = LimitRef::InBatch(limit_index);
     }

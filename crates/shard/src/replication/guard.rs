@@ -280,7 +280,7 @@ impl Guard {
     pub(super) fn set_spec(&mut self, spec: &Arc<LimitSpec>, at: Stamp) {
         if spec.version >= self.spec.version {
             self.spec = Arc::clone(spec);
-            self.side.iter_mut().for_each(|side| side.follow(spec, at));
+            self.side.iter_mut().for_each(|side| side.adopt_newer_rules(spec, at));
         }
     }
 

@@ -266,6 +266,11 @@ fn seeded_draws(seed: u64) -> impl FnMut(u64) -> u64 {
     }
 }
 
+fn seeded_indices(seed: u64) -> impl FnMut(usize) -> usize {
+    let mut below = seeded_draws(seed);
+    move |bound| usize::try_from(below(bound as u64)).expect("small")
+}
+
 #[test]
 fn strict_limits_hold_and_copies_converge_under_any_partition() {
     for seed in 0..if is_nightly() { 50_000_u64 } else { 300 } {

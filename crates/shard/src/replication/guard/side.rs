@@ -7,7 +7,6 @@
 //! Invariant: a side only shrinks until everything that it admitted is stable, so two sides never count on the same region.
 
 use std::borrow::Cow;
-use std::cmp::Ordering;
 use std::sync::Arc;
 
 use leasehold_limit::{Outstanding, State, TokenRequest};
@@ -15,7 +14,7 @@ use leasehold_model::{Nanos, Stamp};
 
 use super::{ACK_TIMEOUT, Guard, GuardContext, Regions, UnstableEvents, saturate};
 use crate::LimitSpec;
-use crate::carried::callers_limit_since;
+use crate::carried::{applies_since, convert};
 use crate::replication::codec::codec;
 use crate::replication::event::Charge;
 use crate::replication::import::record_peer_charge;
@@ -56,7 +55,7 @@ impl Side {
         if self.remainder > 0 && from < at && from.after(lasts()) <= at { 0 } else { self.remainder }
     }
 
-    /// The counter under `spec`. Another limit applies from the same time as it would to a stored counter.
+    /// The counter under `spec`. It is converted as a stored counter would be.
     pub(super) fn counter_under(&self, spec: &LimitSpec, at: Stamp) -> Cow<'_, State> {
         let old = &self.spec.limit;
         if spec.limit.has_same_parameters(old) {
@@ -64,13 +63,11 @@ impl Side {
         } else if old.fresh_at(&self.counter) <= at {
             return Cow::Owned(spec.limit.fresh());
         }
-        let since = match spec.version.cmp(&self.spec.version) {
-            Ordering::Less => at,
-            Ordering::Equal => callers_limit_since((old, self.dated_at), &self.counter, spec, at),
-            Ordering::Greater => spec.since.max(self.dated_at).min(at),
-        };
+        let earliest =
+            if spec.version > self.spec.version { self.since.max(self.dated_at) } else { self.since };
+        let since = applies_since((&self.spec, self.dated_at), &self.counter, spec, at).max(earliest);
         let mut counter = self.counter.clone();
-        spec.limit.carry_over(old, &mut counter, since.max(self.since));
+        convert(&self.spec, spec, &mut counter, since, Outstanding::NONE);
         Cow::Owned(counter)
     }
 
@@ -83,8 +80,8 @@ impl Side {
         }
     }
 
-    /// Converts it to newer rules. A caller's limit must be charged first, because a conversion can lose usage.
-    pub(super) fn follow(&mut self, spec: &Arc<LimitSpec>, at: Stamp) {
+    /// A caller's limit must be charged first, because a conversion can lose usage.
+    pub(super) fn adopt_newer_rules(&mut self, spec: &Arc<LimitSpec>, at: Stamp) {
         if spec.version > self.spec.version {
             self.convert(spec, at);
         }
@@ -252,7 +249,7 @@ impl Guard {
                 former_members: 0,
             }
         });
-        side.follow(&self.spec, at);
+        side.adopt_newer_rules(&self.spec, at);
         side.former_members |= excluded & members;
         // Unstable units have counted R/before times, and now count R/after times.
         let after = self.regions() - u64::from(excluded.count_ones());

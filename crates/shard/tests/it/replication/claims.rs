@@ -4,8 +4,7 @@ use super::*;
 
 /// Large costs and changing links for 8 s, then a stream of small costs that takes whatever the sides have left.
 fn run(seed: u64) -> Peers {
-    let mut below = seeded_draws(seed);
-    let mut index = |bound: usize| usize::try_from(below(bound as u64)).expect("small");
+    let mut index = seeded_indices(seed);
     let (regions, seconds) = ([3, 3, 4, 5][index(4)], [YEAR, YEAR, 60, 6][index(4)]);
     let algorithm =
         [Algorithm::TokenBucket { burst: 900 }, Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog];

@@ -66,8 +66,7 @@ impl Sidecar {
 
 /// Phases of up to 7 s, each with its own links and callers. Returns the peers, and the tokens that were spent from leases.
 fn run(seed: u64) -> (Peers, u64) {
-    let mut below = seeded_draws(seed);
-    let mut index = |bound: usize| usize::try_from(below(bound as u64)).expect("small");
+    let mut index = seeded_indices(seed);
     let (regions, seconds) = ([2, 3, 3, 4][index(4)], [YEAR, 60, 6, 2][index(4)]);
     let mut peers =
         Peers::new(regions, limit(algorithms(900)[index(4)].clone(), 900, seconds), Consistency::Strict);

@@ -7,6 +7,12 @@ const WITHOUT_REGION_2: fn(usize, usize) -> bool = |from, to| from != 2 && to !=
 
 impl Peers {
     /// Changes the limit, as a caller's own does.
+    fn change_rules(&mut self, limit: Limit) {
+        self.set_limit(limit);
+        (self.version, self.since) = (RulesVersion(2), self.at);
+        self.admitted.clear();
+    }
+
     fn set_limit(&mut self, limit: Limit) {
         self.limit = limit.with_region_copy(self.limit.region_copy().expect("a copy"));
     }
@@ -100,8 +106,7 @@ fn checks_that_are_rolled_back_as_a_partition_begins_take_nothing_from_a_side() 
 #[test]
 fn the_survivors_share_one_side_if_only_some_have_a_lost_regions_last_charge() {
     for seed in 0..if is_nightly() { 2_000 } else { 60 } {
-        let mut below = seeded_draws(seed);
-        let mut index = |bound: usize| usize::try_from(below(bound as u64)).expect("small");
+        let mut index = seeded_indices(seed);
         let (regions, limit) = (3 + index(2), yearly_limits(900)[index(4)].clone());
         let mut peers = Peers::new(regions, limit, Consistency::Strict);
         let (informed, caller, other_caller) =
@@ -395,8 +400,7 @@ fn a_peer_that_resumes_with_its_clock_behind_is_soon_redated() {
 #[test]
 fn the_survivors_keep_one_side_under_sparse_requests() {
     for seed in 0..if is_nightly() { 8_000 } else { 200 } {
-        let mut below = seeded_draws(seed);
-        let mut index = |bound: usize| usize::try_from(below(bound as u64)).expect("small");
+        let mut index = seeded_indices(seed);
         let (regions, seconds, gap) = (3 + index(3), [2, 60, YEAR][index(3)], [20, 100, 120, 160][index(4)]);
         let limit = limit(algorithms(900)[index(4)].clone(), 900, seconds);
         let mut peers = Peers::new(regions, limit, Consistency::Strict);
@@ -474,8 +478,7 @@ fn a_shorter_period_does_not_free_a_claim_that_is_written_off_after_the_change()
 #[test]
 fn idle_survivors_stop_announcing_sides() {
     for seed in 0..if is_nightly() { 2_000 } else { 250 } {
-        let mut below = seeded_draws(seed);
-        let mut index = |bound: usize| usize::try_from(below(bound as u64)).expect("small");
+        let mut index = seeded_indices(seed);
         let (regions, limit) = (4 + index(2), limit(algorithms(900)[index(4)].clone(), 900, 2));
         let mut peers = Peers::new(regions, limit, Consistency::Strict);
         let pass = |peers: &mut Peers, steps: usize, step_ms: u64, away: usize| {
@@ -503,9 +506,7 @@ fn an_idle_side_refills_at_a_new_rate_from_the_change_of_rules() {
     for (old, new) in [(900, 9), (9, 900)] {
         let mut peers = Peers::new(3, bucket(old), Consistency::Strict);
         peers.use_up(0, NO_LINKS);
-        peers.set_limit(bucket(new));
-        (peers.version, peers.since) = (RulesVersion(2), peers.at);
-        peers.admitted.clear();
+        peers.change_rules(bucket(new));
         peers.pass(1_180_000);
 
         peers.use_up(0, NO_LINKS);
@@ -513,4 +514,34 @@ fn an_idle_side_refills_at_a_new_rate_from_the_change_of_rules() {
         // A third of the rate, for a third of an hour.
         assert!(peers.total().abs_diff(new / 9) <= 1, "{} under {new}", peers.total());
     }
+}
+
+#[test]
+fn a_longer_period_does_not_count_the_expired_usage_of_a_sides_log_again() {
+    let log = |seconds| limit(Algorithm::SlidingLog, 900, seconds);
+    let mut peers = Peers::new(3, log(100), Consistency::Strict);
+    peers.check(0, 250);
+    peers.rounds(1_200, NO_LINKS);
+    peers.check(0, 10);
+    assert_eq!(peers.total(), 260);
+    peers.rounds(1_200, NO_LINKS);
+    peers.change_rules(log(3_600));
+
+    peers.use_up(0, NO_LINKS);
+
+    assert_eq!(peers.total(), 900 / 3 - 10);
+}
+
+#[test]
+fn a_side_in_debt_does_not_owe_the_usage_above_a_lowered_burst() {
+    let bucket = |burst| limit(Algorithm::TokenBucket { burst }, 900, 3_600);
+    let mut peers = Peers::new(3, bucket(900), Consistency::Strict);
+    peers.use_up(0, NO_LINKS);
+    peers.perform(0, Operation::Report, 10);
+    peers.change_rules(bucket(90));
+    peers.pass(600_000);
+
+    peers.use_up(0, NO_LINKS);
+
+    assert!(peers.total().abs_diff(90 / 3) <= 2, "{}", peers.total());
 }

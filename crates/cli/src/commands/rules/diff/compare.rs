@@ -118,18 +118,18 @@ pub(super) fn usage_warnings(old: &Domain, new: &Domain) -> Vec<String> {
         },
         "reservation_ttl is shorter for open slots too, so those that are not renewed that often no longer count",
     );
-    let has_other_values =
-        |old: &Rule, new: &Rule| !new.per.is_empty() && old.normalization() != new.normalization();
-    let normalized = affected_rules(&by_name(Some(old)), new, has_other_values).next().map(|rule| {
-        format!(
-            "{}: normalize has changed, so values that get another normal form lose their usage so far",
-            rule.domain
-        )
-    });
-    [resharded, regrouped, switched, shortened, normalized, rename_warning(old, new)]
+    [resharded, regrouped, switched, shortened, normalize_warning(old, new), rename_warning(old, new)]
         .into_iter()
         .flatten()
         .collect()
+}
+
+/// A domain's rules share its `normalize` section, so any one with a key stands for all.
+fn normalize_warning(old: &Domain, new: &Domain) -> Option<String> {
+    let mut with_key = new.rules.iter().filter(|rule| !rule.per.is_empty());
+    let (before, after) = with_key.find_map(|rule| Some((old.rule(&rule.name)?, rule)))?;
+    let effect = "normalize has changed, so values that get another normal form lose their usage so far";
+    (before.normalization() != after.normalization()).then(|| format!("{}: {effect}", new.name))
 }
 
 /// A new rule counts as renamed if a removed one had its conditions, limit and key.
