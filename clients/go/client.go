@@ -193,7 +193,7 @@ func (c *Client) Peek(ctx context.Context, attributes Attributes, options ...Cal
 	return c.Check(ctx, attributes, append(slices.Clip(options), Cost(0))...)
 }
 
-// Report records usage, even beyond the limit.
+// Report records usage, even beyond the limit. Pass a context that the end user cannot cancel.
 func (c *Client) Report(ctx context.Context, attributes Attributes, options ...CallOption) error {
 	return c.record(ctx, "report", attributes, options)
 }

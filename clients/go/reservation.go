@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"time"
 )
 
@@ -22,7 +23,7 @@ func (e *DeniedError) Error() string {
 	return fmt.Sprintf("reservation denied (%d)", e.Decision.Status)
 }
 
-// Hold is a reservation that is renewed while a function runs, and settled when it ends.
+// Hold is a reservation whose slots are renewed while a function runs. It is settled when that ends.
 type Hold struct {
 	Decision     Decision
 	settlement   []CallOption
@@ -50,7 +51,7 @@ func (c *Client) Settle(ctx context.Context, reservation string, options ...Call
 	return err == nil && r.Settled, err
 }
 
-// Renew restarts the time until the reservation expires. It returns false if the reservation is not open.
+// Renew restarts the time until the reservation's slots expire. It returns false if one is lost.
 func (c *Client) Renew(ctx context.Context, reservation string) (bool, error) {
 	if reservation == "" {
 		return false, nil
@@ -59,7 +60,7 @@ func (c *Client) Renew(ctx context.Context, reservation string) (bool, error) {
 	return err == nil && r.Renewed, err
 }
 
-// Hold reserves, renews while work runs, and settles however it ends. It returns a *DeniedError if not allowed.
+// Hold reserves, renews slots while work runs, and settles however it ends. It returns a *DeniedError if not allowed.
 // The context of work is cancelled if the reservation is lost.
 func (c *Client) Hold(ctx context.Context, attributes Attributes, work func(context.Context, *Hold) error, options ...CallOption) (err error) {
 	// Close also waits for a reservation that has no hold yet.
@@ -115,7 +116,7 @@ func (c *Client) reserveOnce(ctx context.Context, request call) (Decision, error
 	}
 }
 
-// keep renews the decision's reservation, if it has one, until release or forget. onLost may be nil.
+// keep renews the decision's slots, if it has any, until release or forget. onLost may be nil.
 func (c *Client) keep(decision Decision, onLost func(error)) *Hold {
 	ctx, stop := context.WithCancel(context.Background())
 	if decision.Reservation != "" && decision.ExpiresIn > 0 {
@@ -163,6 +164,9 @@ func (c *Client) renewUntilDone(ctx context.Context, decision Decision, onLost f
 			return
 		case err != nil:
 			c.warn("renewal failed", err)
+			if rejected := new(RejectedError); errors.As(err, &rejected) && rejected.Status == http.StatusBadRequest {
+				lose()
+			}
 		case r.Renewed:
 			expiresAt = started.Add(ttl)
 			expiry.Reset(time.Until(expiresAt))
@@ -172,31 +176,38 @@ func (c *Client) renewUntilDone(ctx context.Context, decision Decision, onLost f
 	}
 }
 
-// release returns no error for an outage, because the work is done.
+// release returns an error only for an invalid cost, because the work is done.
 func (c *Client) release(h *Hold) error {
 	defer c.forget(h)
 	h.stopRenewing()
-	err := c.settleOrRetry(h.Decision.Reservation, h.settlement...)
-	if err != nil {
-		// An invalid cost must not keep the slot.
-		_ = c.settleOrRetry(h.Decision.Reservation)
+	wasClosed, err := c.settleOrRetry(h.Decision.Reservation, h.settlement...)
+	if settlement := (call{}).with(h.settlement); wasClosed && (settlement.Cost != nil || len(settlement.Costs) > 0) && !h.Decision.Degraded {
+		c.warn("reservation not open", "the true cost is lost if the work outlasted reservation_ttl")
+	}
+	if err == nil {
+		return nil
+	}
+	// An invalid cost must not keep the slot.
+	if _, again := c.settleOrRetry(h.Decision.Reservation); again != nil {
+		c.warn("settling failed", again)
+		return nil
 	}
 	return err
 }
 
 // cancel returns a reservation whose caller has gone.
 func (c *Client) cancel(reservation string) {
-	if err := c.settleOrRetry(reservation, Cost(0)); err != nil {
+	if _, err := c.settleOrRetry(reservation, Cost(0)); err != nil {
 		c.warn("settling failed", err)
 	}
 }
 
-func (c *Client) settleOrRetry(reservation string, options ...CallOption) error {
-	_, err := c.Settle(context.Background(), reservation, options...)
+func (c *Client) settleOrRetry(reservation string, options ...CallOption) (wasClosed bool, err error) {
+	settled, err := c.Settle(context.Background(), reservation, options...)
 	if !errors.Is(err, ErrUnavailable) {
-		return err
+		return err == nil && !settled, err
 	}
 	c.warn("settling failed", err)
 	c.backlog.add(reservation, options...)
-	return nil
+	return false, nil
 }

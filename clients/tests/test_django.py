@@ -1,5 +1,7 @@
 """Django requests that reach the middleware or a view more than once."""
 
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 from uuid import uuid4
@@ -92,3 +94,32 @@ def test_a_propagated_exception_releases_the_slot(site: Site) -> None:
     with override_settings(DEBUG_PROPAGATE_EXCEPTIONS=True), pytest.raises(ValueError, match="crash"):
         site.get([LIMITER], lambda _: HttpResponse(int("crash")))
     assert site.used() == [1, 0]
+
+
+PRELOADED = """
+import sys
+import django, gevent, gevent.monkey, leasehold
+from django.conf import settings
+from django.core.handlers.base import BaseHandler
+from django.http import HttpResponse, StreamingHttpResponse
+from django.test import RequestFactory
+from django.urls import path
+
+client, user = leasehold.Client(sys.argv[1], domain="quotas", on_unavailable="deny", timeout=60), {"user": sys.argv[2]}
+options = {"client": client, "attributes": lambda request: user if request.path == "/" else {}}
+urlpatterns = [path("", lambda _: StreamingHttpResponse([b"."])), path("other", lambda _: HttpResponse())]
+settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], MIDDLEWARE=[sys.argv[3]], LEASEHOLD=options)
+django.setup()
+handler = BaseHandler()
+handler.load_middleware()
+gevent.monkey.patch_all(ssl=False)
+
+stream = gevent.spawn(handler.get_response, RequestFactory().get("/")).get()
+gevent.spawn(lambda: handler.get_response(RequestFactory().get("/other")).close()).get()
+print(client.usage(user)[1].used)
+"""
+
+
+def test_a_greenlet_releases_only_its_own_slots_if_gevent_starts_after_the_application(node: str) -> None:
+    command = [sys.executable, "-c", PRELOADED, node, uuid4().hex, LIMITER]
+    assert subprocess.check_output(command, timeout=TIMEOUT_SECONDS) == b"1\n"

@@ -206,6 +206,21 @@ def test_an_interrupt_cancels_the_reservation(node: str, relay: Relay, fault: st
     assert ("/v1/reserve" in relay.answered, used(node, "quotas", user)) == (True, [0, 0])
 
 
+def test_a_cancelled_task_still_reports_refunds_and_settles(node: str) -> None:
+    user = {"user": uuid4().hex}
+
+    async def run() -> None:
+        async with AsyncClient(node, domain="quotas", on_unavailable="deny", timeout=TIMEOUT_SECONDS) as client:
+            reservation = (await client.reserve(user, cost=50)).reservation
+            for call in (client.settle(reservation, cost=20), client.report(user, cost=9), client.refund(user, cost=2)):
+                task = asyncio.create_task(call)
+                await asyncio.sleep(0)
+                task.cancel()
+
+    asyncio.run(run())
+    assert used(node, "quotas", user["user"]) == [27, 0]
+
+
 def test_closing_does_not_wait_for_an_interrupted_settlement(relay: Relay) -> None:
     relay.delays["/v1/settle"] = 3600
     command = [sys.executable, "-c", PROGRAM, relay.address, uuid4().hex]

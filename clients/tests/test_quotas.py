@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from harness import TIMEOUT_SECONDS, Driver, DriverError, Relay, Subject, cancellable, running
+from harness import RULES, TIMEOUT_SECONDS, Driver, DriverError, Relay, Subject, cancellable, running, server
 
 
 def test_a_reservation_is_settled_once(client: Subject) -> None:
@@ -61,6 +61,23 @@ def test_a_hold_renews_until_it_learns_of_a_lost_slot(
         other.driver("settle", reservation=relay.wait_for("renew").body["reservation"])
         assert lost.result(TIMEOUT_SECONDS)
     assert "reservation lost" in client.driver("warnings")
+
+
+def test_a_node_that_has_forgotten_a_hold_loses_its_slot_but_fails_no_work(
+    client: Subject, relay: Relay, block: str
+) -> None:
+    client.connect("expiring", addresses=[relay.address], on_unavailable="allow")
+    with server(rules=RULES) as restarted, running(client, "hold", block) as lost:
+        relay.wait_for("renew")
+        relay.node = restarted.removeprefix("http://")
+        assert lost.result(TIMEOUT_SECONDS)
+    assert all(kind in client.driver("warnings") for kind in ("reservation lost", "settling failed"))
+
+
+def test_a_true_cost_that_comes_too_late_is_logged(client: Subject, relay: Relay) -> None:
+    relay.delays["/v1/settle"] = 1.1
+    client.connect("expiring-tokens", addresses=[relay.address]).call("hold", cost=20, true_cost=5)
+    assert "reservation not open" in client.driver("warnings")
 
 
 def test_a_hold_retries_renewal_until_its_slot_has_expired(client: Subject, relay: Relay, block: str) -> None:

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness import HERE, TIMEOUT_SECONDS, DriverError, Relay, Subject, cancellable, running
+from harness import HERE, TIMEOUT_SECONDS, DriverError, Relay, Subject, cancellable, polling, running
 
 one_per_client = pytest.mark.parametrize("app", ["fastapi", "flask", "express", "net-http"], indirect=True)
 
@@ -119,6 +119,20 @@ def test_closing_waits_for_a_request_that_is_ending(app: Subject, relay: Relay, 
         closed = pool.submit(app.driver, "close")
         os.remove(block)
         closed.result()
+        assert "/v1/settle" in relay.answered
+
+
+@one_per_client
+def test_closing_waits_for_a_reservation_without_a_slot(app: Subject, relay: Relay, block: str) -> None:
+    relay.delays["/v1/settle"] = 0.1
+    app.connect("statuses", addresses=[relay.address]).serve(count_if={"failures": [401]})
+    with app.start(x_block=block, x_sleep_ms=300):
+        for _ in polling("it is reserved"):
+            if "/v1/reserve" in relay.answered:
+                break
+        time.sleep(0.1)
+        os.remove(block)
+        app.driver("close")
         assert "/v1/settle" in relay.answered
 
 

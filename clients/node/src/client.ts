@@ -153,7 +153,7 @@ export class Client {
     return !!reservation && (await this.#send("renew", { reservation }, undefined, withinMs)).body.renewed;
   }
 
-  /** Reserves, renews while `work` runs, and settles however it ends. Throws DeniedError if not allowed. */
+  /** Reserves, renews slots while `work` runs, and settles however it ends. Throws DeniedError if not allowed. */
   async hold<T>(attributes: Attributes, work: (hold: Hold) => T | Promise<T>, options: CheckOptions = {}): Promise<T> {
     if (typeof work !== "function") throw new TypeError("work: call hold(attributes, async (hold) => ..., options)");
     const decision = await this.reserve(attributes, options);

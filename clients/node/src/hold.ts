@@ -1,13 +1,13 @@
 // Keeps a reservation open while work runs.
 
 import type { Client, SettleOptions } from "./client.js";
-import { type Decision, UnavailableError } from "./messages.js";
+import { type Decision, RejectedError, UnavailableError } from "./messages.js";
 import { TIMER_MS_MAX } from "./options.js";
 
 /** A reservation outlives one failed renewal. */
 const RENEWALS_PER_TTL = 3;
 
-/** A reservation that is renewed while a function runs, and settled when it ends. */
+/** A reservation whose slots are renewed while a function runs. It is settled when that ends. */
 export class Hold {
   /** Set it to the true cost. Otherwise the estimate stands. */
   cost?: number;
@@ -24,8 +24,9 @@ export class Hold {
   constructor(client: Client, decision: Decision) {
     this.#client = client;
     this.decision = decision;
-    if (!decision.reservation || !decision.expiresInMs) return;
+    if (!decision.reservation) return;
     client.unsettled.add(this);
+    if (!decision.expiresInMs) return;
     this.#schedule(decision.expiresInMs);
     this.#expectRenewal(decision.expiresInMs);
   }
@@ -35,15 +36,20 @@ export class Hold {
     return this.#lost.signal;
   }
 
-  /** @internal An outage is no error, because the work is done. */
+  /** @internal Only an invalid cost is an error, because the work is done. */
   async release(): Promise<void> {
     this.#stopRenewing();
     try {
-      await this.#settle({ cost: this.cost, costs: this.costs });
+      const { cost, costs } = this;
+      const settled = await this.#settle({ cost, costs });
+      if (settled === false && (cost !== undefined || Object.keys(costs).length > 0) && !this.decision.degraded) {
+        this.#client.warn("reservation not open", "the true cost is lost if the work outlasted reservation_ttl");
+      }
     } catch (error) {
       // An invalid cost must not keep the slot.
-      await this.#settle({}).catch(() => {});
-      throw error;
+      const retried = await this.#settle({}).catch((again: unknown) => again);
+      if (!(retried instanceof RejectedError)) throw error;
+      this.#client.warn("settling failed", retried);
     } finally {
       this.forget();
     }
@@ -67,14 +73,16 @@ export class Hold {
     this.#timer = undefined;
   }
 
-  async #settle(options: SettleOptions): Promise<void> {
+  /** Returns whether the reservation was open, or undefined if it is left to the retries. */
+  async #settle(options: SettleOptions): Promise<boolean | undefined> {
     const { reservation = "" } = this.decision;
     try {
-      await this.#client.settle(reservation, options);
+      return await this.#client.settle(reservation, options);
     } catch (error) {
       if (!(error instanceof UnavailableError)) throw error;
       this.#client.warn("settling failed", error);
       this.#client.backlog.add(reservation, { ...options, costs: { ...options.costs } });
+      return undefined;
     }
   }
 
@@ -86,9 +94,10 @@ export class Hold {
     const started = performance.now();
     // An address that hangs must leave time for the next before the reservation expires.
     const withinMs = Math.max(this.#renewedAt + ttlMs - started, ttlMs / RENEWALS_PER_TTL);
-    const renewed = await this.#client
-      .renewWithin(this.decision.reservation, withinMs)
-      .catch((error) => this.#client.warn("renewal failed", error));
+    const renewed = await this.#client.renewWithin(this.decision.reservation, withinMs).catch((error) => {
+      this.#client.warn("renewal failed", error);
+      return error instanceof RejectedError && error.serverStatus === 400 ? false : undefined;
+    });
     if (!this.#timer) return;
     this.#schedule(ttlMs);
     if (renewed) {

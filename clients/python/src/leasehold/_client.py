@@ -55,7 +55,7 @@ class Client(BaseClient):
         return self._run(self._settle(reservation, cost, costs))
 
     def renew(self, reservation: str | None) -> bool:
-        """Restarts the time until the reservation expires. False if it is not open."""
+        """Restarts the time until the reservation's slots expire. False if one is lost."""
         return self._run(self._renew(reservation))
 
     @contextmanager
@@ -68,7 +68,7 @@ class Client(BaseClient):
         request_id: str | None = None,
         max_wait: float = 0,
     ) -> Iterator[Hold]:
-        """Reserves, renews while the block runs, and settles however it ends. Raises DeniedError if not allowed."""
+        """Reserves, renews slots while the block runs, and settles however it ends. A denial raises DeniedError."""
         hold = self._run(self._hold(attributes, cost, limits, request_id, max_wait))
         try:
             yield hold
@@ -235,10 +235,10 @@ class AsyncClient(BaseClient):
         self, reservation: str | None, *, cost: int | None = None, costs: Mapping[str, int] | None = None
     ) -> bool:
         """Charges the true cost, for all rules or by rule, and releases slots. False if the reservation is not open."""
-        return await self._run(self._settle(reservation, cost, costs))
+        return await self._run_shielded(self._settle(reservation, cost, costs))
 
     async def renew(self, reservation: str | None) -> bool:
-        """Restarts the time until the reservation expires. False if it is not open."""
+        """Restarts the time until the reservation's slots expire. False if one is lost."""
         return await self._run(self._renew(reservation))
 
     @asynccontextmanager
@@ -251,7 +251,7 @@ class AsyncClient(BaseClient):
         request_id: str | None = None,
         max_wait: float = 0,
     ) -> AsyncIterator[Hold]:
-        """Reserves, renews while the block runs, and settles however it ends. Raises DeniedError if not allowed."""
+        """Reserves, renews slots while the block runs, and settles however it ends. A denial raises DeniedError."""
         hold = await self._run(self._hold(attributes, cost, limits, request_id, max_wait))
         try:
             yield hold
@@ -268,7 +268,7 @@ class AsyncClient(BaseClient):
         request_id: str | None = None,
     ) -> None:
         """Records usage, even beyond the limit."""
-        await self._run(self._record("report", attributes, request_id, cost=cost, limits=limits, rule=rule))
+        await self._run_shielded(self._record("report", attributes, request_id, cost=cost, limits=limits, rule=rule))
 
     async def refund(
         self,
@@ -280,7 +280,7 @@ class AsyncClient(BaseClient):
         request_id: str | None = None,
     ) -> None:
         """Returns tokens to every matching rule, or only to `rule`."""
-        await self._run(self._record("refund", attributes, request_id, cost=cost, limits=limits, rule=rule))
+        await self._run_shielded(self._record("refund", attributes, request_id, cost=cost, limits=limits, rule=rule))
 
     async def usage(self, attributes: Attributes, *, limits: Limits | None = None) -> list[Usage]:
         """Lists every rule that counts by these attributes."""
@@ -342,9 +342,19 @@ class AsyncClient(BaseClient):
                     result = None
                     await (self._wait(step) if isinstance(step, Turn) else asyncio.sleep(step))
 
-    async def _run_shielded(self, steps: Steps[None]) -> None:
-        """Completes the steps even if the caller is cancelled."""
-        await asyncio.shield(self._finish_before_close(self._run(steps)))
+    async def _run_shielded(self, steps: Steps[T]) -> T:
+        """Completes the steps even if the caller is cancelled, as by the end user's disconnect."""
+        task = self._finish_before_close(self._run(steps))
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError:
+            task.add_done_callback(self._warn_if_failed)
+            raise
+        return task.result()
+
+    def _warn_if_failed(self, task: asyncio.Task[Any]) -> None:
+        if not task.cancelled() and (error := task.exception()):
+            self._warn("cancelled call failed", error)
 
     def _finish_before_close(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = _spawn(work)

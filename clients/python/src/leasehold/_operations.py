@@ -11,6 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from http import HTTPStatus
 from typing import Any, Literal, NamedTuple, TypeVar
 from uuid import uuid4
 
@@ -73,7 +74,7 @@ Steps = Generator[Post | Turn | Awaitable[object] | float, Any, T]
 
 
 class Hold:
-    """A reservation that is renewed while a block runs, and settled when it ends."""
+    """A reservation whose slots are renewed while a block runs. It is settled when that ends."""
 
     __slots__ = ("_lost_at", "_open", "_pid", "_renewed_at", "_stop_renewing", "cost", "costs", "decision")
 
@@ -235,10 +236,11 @@ class BaseClient(ABC):
             del self._unsettled[call]
 
     def _keep(self, decision: Decision) -> Hold:
-        """Renews the decision's reservation, if it has one, until `_release` or `_forget`."""
+        """Renews the decision's slots, if it has any, until `_release` or `_forget`."""
         hold = Hold(decision)
-        if decision.reservation and decision.expires_in:
+        if decision.reservation:
             self._unsettled[hold] = os.getpid()
+        if decision.reservation and decision.expires_in:
             self._expect_renewal(hold)
             hold._stop_renewing = self._start_renewing(hold, decision.expires_in / RENEWALS_PER_TTL)
         return hold
@@ -263,6 +265,8 @@ class BaseClient(ABC):
                 hold._lose_at(started)
         except LeaseholdError as error:
             self._warn("renewal failed", error)
+            if isinstance(error, RejectedError) and error.status == HTTPStatus.BAD_REQUEST:
+                hold._lose_at(started)
         self._warn_if_lost(hold)
 
     def _expect_renewal(self, hold: Hold) -> None:
@@ -274,7 +278,7 @@ class BaseClient(ABC):
             self._warn("reservation lost", "it was not renewed within the rule's reservation_ttl")
 
     def _release(self, hold: Hold) -> Steps[None]:
-        """Only the first call has an effect. An outage is no error, because the work is done."""
+        """Only the first call has an effect. Only an invalid cost is an error, because the work is done."""
         # A forked child leaves the reservation to its parent.
         if not hold._open or hold._pid != os.getpid():
             return
@@ -283,12 +287,17 @@ class BaseClient(ABC):
         hold._open = False
         hold._stop_renewing()
         try:
-            yield from self._settle_or_retry(hold.decision.reservation, hold.cost, hold.costs)
+            settled = yield from self._settle_or_retry(hold.decision.reservation, hold.cost, hold.costs)
+            if settled is False and (hold.cost is not None or hold.costs) and not hold.decision.degraded:
+                self._warn("reservation not open", "the true cost is lost if the work outlasted reservation_ttl")
         except (RejectedError, TypeError):
             # An invalid cost must not keep the slot.
-            with suppress(LeaseholdError):
+            try:
                 yield from self._settle_or_retry(hold.decision.reservation)
-            raise
+            except RejectedError as error:
+                self._warn("settling failed", error)
+            else:
+                raise
         finally:
             self._forget(hold)
 
@@ -326,14 +335,16 @@ class BaseClient(ABC):
 
     def _settle_or_retry(
         self, reservation: str | None, cost: int | None = None, costs: Mapping[str, int] | None = None
-    ) -> Steps[None]:
+    ) -> Steps[bool | None]:
+        """Returns whether the reservation was open, or None if it is left to the retries."""
         if not reservation:
-            return
+            return False
         try:
-            yield from self._settle(reservation, cost, costs)
+            return (yield from self._settle(reservation, cost, costs))
         except UnavailableError as error:
             self._warn("settling failed", error)
             self._backlog.add(reservation, cost, dict(costs or {}))
+            return None
 
     def _record(self, operation: str, attributes: Attributes, request_id: str | None, **fields: object) -> Steps[None]:
         if operation == "refund" and request_id:

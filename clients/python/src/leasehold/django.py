@@ -3,6 +3,7 @@
 import re
 import threading
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
+from weakref import WeakKeyDictionary
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
@@ -30,7 +31,8 @@ class RateLimitMiddleware:
         self._gate = Gate[HttpRequest](self._client, Client, options)
         self._key = f"leasehold.admission.{id(self)}"
         # A request has its thread to itself, under ASGI too. The signal also covers a response that is never sent.
-        self._thread = threading.local()
+        # A threading.local from before gevent's patching would be shared by all greenlets.
+        self._open = WeakKeyDictionary[threading.Thread, list[Admission]]()
         request_finished.connect(self._request_finished)
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
@@ -73,7 +75,9 @@ class RateLimitMiddleware:
         incoming = Incoming(request.method or "", path, route, peer, request.headers.get)
         admission = request.META[self._key] = self._client._run(self._gate.admit(request, incoming))
         if admission.hold:
-            self._thread.admission = admission
+            # Outer middleware that retries can discard a stream unread, so a request can have several.
+            thread = threading.current_thread()
+            self._open[thread] = [admission, *(other for other in self._open.get(thread, ()) if other.hold)]
         return admission
 
     def _finish_after_stream(self, admission: Admission, response: StreamingHttpResponse) -> None:
@@ -94,13 +98,9 @@ class RateLimitMiddleware:
 
         content = response.streaming_content
         response.streaming_content = async_stream(content) if isinstance(content, AsyncIterable) else stream(content)
-        # Outer middleware that retries can discard a stream unread.
-        self._thread.streams = [admission, *(other for other in getattr(self._thread, "streams", ()) if other.hold)]
 
     def _request_finished(self, **_: object) -> None:
-        if admission := vars(self._thread).pop("admission", None):
-            self._finish(admission)
-        for admission in vars(self._thread).pop("streams", ()):
+        for admission in self._open.pop(threading.current_thread(), ()):
             self._finish(admission)
 
     def _finish(self, admission: Admission) -> None:
