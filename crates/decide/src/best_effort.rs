@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use leasehold_limit::{Algorithm, Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest};
+use leasehold_limit::{
+    Algorithm, ConversionCause, Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest,
+};
 use leasehold_model::hash::PrehashedMap;
 use leasehold_model::{Key, Nanos, RequestId, Stamp};
 use parking_lot::{Mutex, MutexGuard};
@@ -324,7 +326,10 @@ impl Counter {
     /// Carries the counter over to the demand's limit, and forgets unreported usage that has expired.
     fn refresh(&mut self, BestEffortDemand { limit, since, .. }: &BestEffortDemand, now: Stamp) {
         if self.limit != *limit {
-            limit.carry_over(&self.limit, &mut self.state, self.charged_at.max(*since).min(now));
+            let cause =
+                if *since > self.charged_at { ConversionCause::Rules } else { ConversionCause::Caller };
+            let at = self.charged_at.max(*since).min(now);
+            limit.convert(&self.limit, cause, &mut self.state, at, Outstanding::NONE);
             self.limit = Arc::clone(limit);
         }
         if self.unreported > 0 && self.limit.fresh_at(&self.state) <= now {
@@ -374,6 +379,26 @@ mod tests {
         };
         assert!(admits((10_000, 30), day(0), 3_000, day(1)));
         assert!(admits((500, 1), day(10), 500, day(15)));
+    }
+
+    #[test]
+    fn a_change_of_rules_keeps_no_more_usage_than_it_does_at_the_owner() {
+        let limit =
+            |algorithm, seconds| Arc::new(Limit::new(algorithm, 100, Nanos::from_secs(seconds)).unwrap());
+        let bucket = |burst| limit(Algorithm::TokenBucket { burst }, 100);
+        let second = |seconds| Stamp::ZERO.after(Nanos::from_secs(seconds));
+        let logs = (limit(Algorithm::SlidingLog, 10), limit(Algorithm::SlidingLog, 100));
+        for ((old, new), remaining) in [(logs, 79), ((bucket(100), bucket(10)), 9)] {
+            let counters = BestEffortCounters::new(RetryWindow::default());
+            let perform = |limit: &Arc<Limit>, since, operation, cost, now| {
+                let (key, limit, since) = (Key::MIN, Arc::clone(limit), second(since));
+                let demand = BestEffortDemand { key, limit, since, operation, cost, shadow: false, id: None };
+                counters.decide(&[&demand], true, second(now))[0].remaining
+            };
+            perform(&old, 0, Operation::Report, 99, 1);
+            perform(&old, 0, Operation::Report, 20, 9);
+            assert_eq!(perform(&new, 12, Operation::Check, 1, 40), remaining, "{new:?}");
+        }
     }
 
     #[test]

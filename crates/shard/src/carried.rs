@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::mem::discriminant;
 
 use leasehold_lease::recall::RefillSpeed;
-use leasehold_limit::{Algorithm, Limit, Outstanding, State};
+use leasehold_limit::{Algorithm, ConversionCause, Limit, Outstanding, State};
 use leasehold_model::{Nanos, Stamp};
 
 use crate::{LimitSpec, Shard};
@@ -87,13 +87,8 @@ pub(crate) fn convert(
     since: Stamp,
     out: Outstanding<'_>,
 ) {
-    if new.version > old.version && new.limit.period() > old.limit.period() && matches!(state, State::Log(_))
-    {
-        // Only a charge drops a log's expired entries, which the longer period would count again.
-        old.limit.charge(state, since, 0);
-    }
-    new.limit.carry_over_with_leases(&old.limit, state, since, out);
-    new.limit.clip_beneath_debt(&old.limit, state, out.units());
+    let cause = if new.version > old.version { ConversionCause::Rules } else { ConversionCause::Caller };
+    new.limit.convert(&old.limit, cause, state, since, out);
 }
 
 /// Such a log may have had leases that are large for its new limit, and their usage is dated at its report.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leasehold_limit::{BucketState, Decision, QueueState, State, TokenRequest};
+use leasehold_limit::{BucketState, ConversionCause, Decision, Outstanding, QueueState, State, TokenRequest};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 use leasehold_shard::LimitSpec;
 
@@ -46,8 +46,7 @@ impl Counter {
             return self.charges(at);
         }
         let mut state = self.state.clone();
-        new.carry_over(old, &mut state, spec.since.min(at));
-        new.clip_beneath_debt(old, &mut state, 0);
+        new.convert(old, ConversionCause::Rules, &mut state, spec.since.min(at), Outstanding::NONE);
         new.charges(&state, at, self.leased)
     }
 

@@ -13,6 +13,15 @@ use leasehold_model::{Nanos, Stamp};
 use super::{AlgorithmOps, Kind, TokenRange, with_algorithm};
 use crate::{Algorithm, Decision, Limit, Operation, Outstanding, State, TokenRequest};
 
+/// Why a counter gets another limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConversionCause {
+    /// The rules or an override have changed.
+    Rules,
+    /// A caller has sent its own limit.
+    Caller,
+}
+
 impl Limit {
     /// Whether its tokens can be leased. A shaper's cannot, because the owner schedules each one. Lockouts and operations
     /// other than a check need the owner too.
@@ -195,11 +204,24 @@ impl Limit {
         self.settle(state, at, out);
     }
 
-    /// Follows a carry-over from `old`. Without it, a bucket in debt owes all the usage above its lowered burst as well.
-    pub fn clip_beneath_debt(&self, old: &Self, state: &mut State, out: u64) {
+    /// As [`Self::carry_over_with_leases`], but a bucket in debt does not owe the usage above its lowered burst as well. After a
+    /// change of rules, a log's longer period does not count expired entries again.
+    pub fn convert(
+        &self,
+        old: &Self,
+        cause: ConversionCause,
+        state: &mut State,
+        at: Stamp,
+        out: Outstanding<'_>,
+    ) {
+        if cause == ConversionCause::Rules && self.period() > old.period() && matches!(state, State::Log(_)) {
+            // Only a charge drops those entries.
+            old.charge(state, at, 0);
+        }
+        self.carry_over_with_leases(old, state, at, out);
         if let (Kind::Bucket(new), Kind::Bucket(old), State::Bucket(state)) = (self.kind(), old.kind(), state)
         {
-            new.clip_beneath_debt(old, state, out);
+            new.clip_beneath_debt(old, state, out.units());
         }
     }
 }

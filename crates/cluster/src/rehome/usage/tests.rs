@@ -153,6 +153,14 @@ fn a_copy_that_lags_behind_a_lowered_limit_is_converted_first() {
 }
 
 #[test]
+fn a_copy_that_lags_behind_a_longer_period_passes_on_no_expired_usage() {
+    let lagging = counter(&Algorithm::SlidingLog, 100, &[(1, 90), (3_000, 5)]);
+    let limit = Limit::new(Algorithm::SlidingLog, 100, Nanos::from_secs(86_400)).unwrap();
+    let spec = LimitSpec { version: RulesVersion(2), since: second(4_000), limit, ..lagging.spec.clone() };
+    assert_eq!(sum(&lagging.charges_under(&spec, second(4_001))), 5);
+}
+
+#[test]
 fn a_copy_that_another_migration_has_written_needs_nothing() {
     for (algorithm, used, at) in
         [(Algorithm::SlidingCounter, 900, 7_000), (Algorithm::Shaper { queue: 1_000 }, 50, 2)]
