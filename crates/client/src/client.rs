@@ -97,7 +97,8 @@ impl<U: Upstream> Clone for Client<U> {
 impl Client {
     /// Connects to a node and waits for its rules. From then on the client answers checks even if no node is reachable.
     ///
-    /// The connection's tasks run on the current runtime. Once that has stopped, checks fail as overloaded.
+    /// The connection's tasks run on the current runtime. A check that needs an owner waits while that runtime is not driven,
+    /// and fails as overloaded once it has stopped.
     ///
     /// # Errors
     /// There is no address, or no rules arrived in time.
@@ -171,8 +172,24 @@ impl<U: Upstream> Client<U> {
 
     /// Records `cost` units of usage under every matching limit, as debt if they do not fit.
     ///
+    /// Under `caller_limit`, this applies the rule's default limit, which can drop usage above its burst. To send the
+    /// customer's limit, name one rule, or retry safely, use [`Decider::check_with`]:
+    ///
+    /// ```
+    /// # use leasehold_client::*;
+    /// # async fn report(client: Client) -> Result<(), CheckError> {
+    /// let attributes = vec![Attribute { name: "customer", value: b"acme" }];
+    /// let descriptors = vec![Descriptor { attributes, cost: 300, limit_override: None }];
+    /// let request = Request { domain: "llm", descriptors, request_id: Some(client.request_id("llm", "job-7")) };
+    /// let limits = [CallerLimit::new("tokens", "50000/day", None)];
+    /// let options = CheckOptions::default().recording(Usage::Report, Some("tokens")).with_limits(&limits);
+    /// client.check_with(&request, options).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
-    /// The request is malformed, or an owner is unreachable. To retry safely, use [`Decider::check_with`] with a request id.
+    /// The request is malformed, or an owner is unreachable.
     pub async fn report<V: AsRef<[u8]> + Sync>(
         &self,
         domain: &str,
@@ -185,8 +202,10 @@ impl<U: Upstream> Client<U> {
 
     /// Credits `cost` units back to every matching limit, down to zero usage.
     ///
+    /// The notes on [`Self::report`] apply, with [`Usage::Refund`] and [`CheckOptions::may_reset`] in the options.
+    ///
     /// # Errors
-    /// The request is malformed, or an owner is unreachable. To retry safely, use [`Decider::check_with`] with a request id.
+    /// The request is malformed, or an owner is unreachable.
     pub async fn refund<V: AsRef<[u8]> + Sync>(
         &self,
         domain: &str,
@@ -215,7 +234,8 @@ impl<U: Upstream> Client<U> {
             .await
     }
 
-    /// Replaces the estimate by `cost`, and releases the slots. Returns `false` if it was settled before or has expired.
+    /// Replaces the estimate by `cost`, and releases the slots. Returns `false`, and charges nothing, if it was settled before,
+    /// has expired, or never reached its owner.
     ///
     /// # Errors
     /// An owner is unreachable. It is safe to retry.
@@ -223,7 +243,7 @@ impl<U: Upstream> Client<U> {
         self.inner.engine.settle(reservation, Settlement::new(Some(cost), &[]), None).await
     }
 
-    /// What the customer with these attributes has used of each rule.
+    /// What the customer with these attributes has used of each rule. Tokens spent from leases show up to 2.5 s later.
     ///
     /// # Errors
     /// The request is malformed, or an owner is unreachable.

@@ -6,7 +6,7 @@
 //! | over the limit | 429, `Retry-After` | `RESOURCE_EXHAUSTED` |
 //! | owner unavailable, and the rule fails closed | 503, `Retry-After` | `UNAVAILABLE` |
 //! | overloaded | 503, `Retry-After` | `UNAVAILABLE` |
-//! | invalid attributes | 400 | `INVALID_ARGUMENT` |
+//! | invalid attributes or limits | 400, and a warning in the log | `INVALID_ARGUMENT` |
 //!
 //! Rejections have headers but no body. Under a shaper, the layer delays the request before it calls the service.
 //!
@@ -21,12 +21,15 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use leasehold_decide::headers;
 use leasehold_decide::{CallerLimit, CheckError, CheckOptions, Decider, Reserved};
 use leasehold_limit::check::{Answer, Attribute, Verdict};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 use tower_layer::Layer;
 use tower_service::Service;
 
@@ -41,6 +44,7 @@ const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 const INVALID_ARGUMENT: u8 = 3;
 const RESOURCE_EXHAUSTED: u8 = 8;
 const UNAVAILABLE: u8 = 14;
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The attributes and cost of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,14 +77,14 @@ impl Attributes {
         }
     }
 
-    /// Sets the rate and burst of a rule with `caller_limit: true`.
+    /// Sets the rate and burst of a rule with `caller_limit: true`. Its [reports](crate::Client::report) and refunds need them too.
     #[must_use]
     pub fn with_limit(mut self, limit: CallerLimit<'static>) -> Self {
         self.limits.push(limit);
         self
     }
 
-    /// Sets the cost in tokens.
+    /// Sets the cost in tokens. A request of cost 0 takes no concurrency slot.
     #[must_use]
     pub const fn at_cost(mut self, cost: u64) -> Self {
         self.cost = cost;
@@ -238,7 +242,7 @@ fn failure<B, R: Default>(request: &Request<B>, error: &CheckError) -> Response<
             response
         }
         CheckError::Invalid { .. } | CheckError::Forbidden(_) | CheckError::RequestIdReused => {
-            tracing::debug!(%error, "a request's attributes are invalid");
+            warn_of_invalid_request(error);
             empty_response(
                 request,
                 StatusCode::BAD_REQUEST,
@@ -246,6 +250,16 @@ fn failure<B, R: Default>(request: &Request<B>, error: &CheckError) -> Response<
                 "the request's rate limit attributes are malformed",
             )
         }
+    }
+}
+
+/// The fault is usually the application's, such as a limit for a rule that has been renamed.
+fn warn_of_invalid_request(error: &CheckError) {
+    static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut warned_at = WARNED_AT.lock();
+    if warned_at.is_none_or(|at| at.elapsed() >= WARN_INTERVAL) {
+        *warned_at = Some(Instant::now());
+        tracing::warn!(%error, "a request was refused, because its attributes or limits are invalid");
     }
 }
 

@@ -1,16 +1,19 @@
 //! Keeps a reservation's concurrency slots for as long as a value lives.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_decide::{Decider, Reservation, Settlement};
+use futures_util::future::select_all;
+use leasehold_decide::{CheckError, Decider, Reservation, Settlement};
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Renewals per slot lifetime, which leaves time to repeat one that gets no answer.
-const RENEWALS_PER_TTL: u64 = 3;
+const RENEWALS_PER_TTL: u32 = 3;
 /// A failed renewal is repeated after a quarter of the usual interval, or after this long.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -21,6 +24,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 pub struct SlotGuard {
     /// The settlement is in its destructor.
     _held: Arc<dyn Send + Sync>,
+    /// One for each reservation.
+    lost: Vec<CancellationToken>,
 }
 
 struct Held<D: Decider> {
@@ -37,15 +42,23 @@ impl SlotGuard {
     #[must_use]
     pub fn new(decider: impl Decider, reservation: Reservation) -> Self {
         let reserved = Arc::new((decider, reservation));
-        let renewed = Arc::clone(&reserved);
-        let _renewal =
-            AbortOnDropHandle::new(tokio::spawn(async move { renew(&renewed.0, &renewed.1).await }));
-        Self { _held: Arc::new(Held { reserved, runtime: Handle::current(), _renewal }) }
+        let (renewed, lost) = (Arc::clone(&reserved), CancellationToken::new());
+        let on_loss = lost.clone();
+        let renewal = tokio::spawn(async move { renew(&renewed.0, &renewed.1, on_loss).await });
+        let held = Held { reserved, runtime: Handle::current(), _renewal: AbortOnDropHandle::new(renewal) };
+        Self { _held: Arc::new(held), lost: vec![lost] }
+    }
+
+    /// Completes once another caller may have one of its slots: a renewal was refused, or none was confirmed within
+    /// `reservation_ttl`. That also happens in an outage under a rule that fails open.
+    pub async fn lost(&self) {
+        select_all(self.lost.iter().map(|lost| Box::pin(lost.cancelled()))).await;
     }
 
     /// A guard that also holds the slots of `other`.
     pub(crate) fn and(self, other: Option<Self>) -> Self {
-        Self { _held: Arc::new((self, other)) }
+        let lost = other.iter().chain([&self]).flat_map(|guard| guard.lost.clone()).collect();
+        Self { _held: Arc::new((self, other)), lost }
     }
 }
 
@@ -65,24 +78,38 @@ impl<D: Decider> Drop for Held<D> {
     }
 }
 
-async fn renew(decider: &impl Decider, reservation: &Reservation) {
-    let Some(ttl) = reservation.slot_ttl() else { return };
-    let interval = Duration::from_nanos(ttl.0 / RENEWALS_PER_TTL);
-    let (mut due, mut has_lost_slot) = (Instant::now() + interval, false);
-    loop {
-        sleep_until(due).await;
-        let sent = Instant::now();
-        let Ok(Ok(is_held)) = timeout(interval, decider.renew(reservation, None)).await else {
-            due = sent + (interval / 4).min(RETRY_PAUSE_MAX);
-            continue;
-        };
-        // If one slot is lost, the others are still needed.
-        due = sent + interval;
-        if !is_held && !std::mem::replace(&mut has_lost_slot, true) {
+async fn renew(decider: &impl Decider, reservation: &Reservation, lost: CancellationToken) {
+    let Some(ttl) = reservation.slot_ttl().map(|ttl| Duration::from_nanos(ttl.0)) else { return };
+    let lose = || {
+        if !lost.is_cancelled() {
             tracing::warn!(
                 domain = reservation.domain(),
                 "slot lost: it expired, or was settled, while in use"
             );
+            lost.cancel();
+        }
+    };
+    let interval = ttl / RENEWALS_PER_TTL;
+    let (mut due, mut expires) = (Instant::now() + interval, Instant::now() + ttl);
+    loop {
+        let mut attempt = pin!(async move {
+            sleep_until(due).await;
+            (Instant::now(), timeout(interval, decider.renew(reservation, None)).await)
+        });
+        let (sent, renewed) = match timeout_at(expires, &mut attempt).await {
+            Ok(attempted) => attempted,
+            Err(_) => {
+                lose();
+                attempt.await
+            }
+        };
+        // If one slot is lost, the others are still needed.
+        due = sent + interval;
+        match renewed {
+            Ok(Ok(true)) => expires = sent + ttl,
+            // A node that has restarted without data finds the id invalid.
+            Ok(Ok(false) | Err(CheckError::Invalid { .. })) => lose(),
+            Ok(Err(_)) | Err(_) => due = sent + (interval / 4).min(RETRY_PAUSE_MAX),
         }
     }
 }

@@ -17,7 +17,7 @@ const JITTER_RANGE_MAX: Duration = Duration::from_secs(1);
 
 impl<U: Upstream> Client<U> {
     /// Repeats [`Client::check`] until it is allowed, sleeping for each denial's retry time plus a random jitter that
-    /// keeps callers from returning together. Under a shaper it also sleeps until the request's turn.
+    /// keeps callers from returning together. Under a shaper it also sleeps until the request's turn, even beyond `within`.
     ///
     /// Returns the denial, without sleeping, if the next attempt would be more than `within` from the call or could never
     /// succeed: test the result with [`Answer::is_allowed`]. Only the allowed attempt is charged. Callers are not queued.

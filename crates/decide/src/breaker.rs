@@ -154,8 +154,8 @@ impl Breaker {
                 tracing::warn!(
                     shard = shard.0,
                     ?waited,
-                    "a check timed out although this shard answers; if this repeats, raise the caller's timeout or \
-                     authorize.timeout_ms"
+                    "a check timed out although this shard answers; if this repeats, raise the caller's timeout, \
+                     authorize.timeout_ms, or the library's authority.patience"
                 );
             }
         });

@@ -103,7 +103,7 @@ pub trait Decider: Send + Sync + 'static {
         target: ResetTarget<'a>,
     ) -> impl Future<Output = Result<u32, CheckError>> + Send + 'a;
 
-    /// Hashes a caller's idempotency key into an id that is scoped to its domain.
+    /// Hashes a caller's idempotency key into an id that is scoped to its domain. An empty key gives a new id each time.
     fn request_id(&self, domain: &str, text: &str) -> RequestId;
 
     /// Whether the process is ready for traffic.

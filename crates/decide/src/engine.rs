@@ -203,7 +203,9 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
         let secret =
             known.map_or_else(|| KeySecret::new([0; 16]).domain(domain), |known| known.secret.clone());
         let keyed_hash = secret.session(text.as_bytes());
-        RequestId { session: keyed_hash, seq: 0 }
+        // A missing header often becomes an empty text, and those requests are no retries of each other.
+        let nonce = if text.is_empty() { self.host.nonce() } else { 0 };
+        RequestId { session: keyed_hash ^ u128::from(nonce), seq: 0 }
     }
 
     fn readiness(&self) -> Readiness {

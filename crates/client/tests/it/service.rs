@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::{Request, Response};
 use leasehold_client::layer::{Attributes, RateLimitLayer};
-use leasehold_client::{AuthoritySettings, SlotGuard};
+use leasehold_client::{AuthoritySettings, Decider as _, SlotGuard};
 use tokio::time::{Instant, sleep, timeout};
 use tower::{ServiceBuilder, ServiceExt, service_fn};
 
@@ -191,6 +191,32 @@ async fn stacked_layers_keep_each_others_headers_and_slots() {
 async fn hold_slot(client: &TestClient) -> SlotGuard {
     let reserved = client.reserve("api", &[("user", "a")], 1).await.expect("an answer");
     SlotGuard::new(client.clone(), reserved.reservation.expect("a slot"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_guard_tells_when_its_slot_is_lost() {
+    const RULE: &str = "{ name: one, per: [user], concurrency: 1, reservation_ttl: 30s }";
+    for (fault, lost_after) in [("outage", 25), ("silence", 25), ("other secret", 5)] {
+        let world = World::new(&format!("  - {RULE}"), Faults::default());
+        let slot = hold_slot(&world.client(1)).await;
+        assert!(timeout(Duration::from_secs(95), slot.lost()).await.is_err());
+
+        world.owner.set(|faults| (faults.away, faults.silent) = (fault == "outage", fault == "silence"));
+        if fault == "other secret" {
+            world.change_secret(&format!("{{ domain: api, limits: [{RULE}] }}"));
+        }
+
+        let started = Instant::now();
+        timeout(Duration::from_secs(95), slot.lost()).await.expect("it is lost");
+        assert_eq!(started.elapsed().as_secs(), lost_after, "{fault}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_empty_request_id_makes_no_request_a_retry() {
+    let client = World::new("  - { name: one, limit: 9/day }", Faults::default()).client(1);
+    assert_ne!(client.request_id("api", ""), client.request_id("api", ""));
+    assert_eq!(client.request_id("api", "a"), client.request_id("api", "a"));
 }
 
 #[tokio::test(start_paused = true)]

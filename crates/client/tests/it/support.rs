@@ -32,6 +32,12 @@ impl World {
         self.rules.send_replace(Some(rules(version, limits)));
     }
 
+    /// As when a node without data restarts.
+    pub(crate) fn change_secret(&self, file: &str) {
+        let rules = KnownRules::of(RulesVersion(1), [8; 16], [file.to_owned()]).expect("valid rules");
+        self.rules.send_replace(Some(Arc::new(rules)));
+    }
+
     pub(crate) fn remove_rules(&self, version: u64) {
         let none = KnownRules::of(RulesVersion(version), SECRET, Vec::<String>::new()).expect("valid rules");
         self.rules.send_replace(Some(Arc::new(none)));
