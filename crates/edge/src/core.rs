@@ -66,6 +66,7 @@ pub(crate) struct EngineHost {
     top_keys: Arc<TopKeys>,
     stream: NodeStream,
     startup: Option<StartupRules>,
+    own_rules: Option<OwnRules>,
     /// The sidecar's own rules from before it reached a node. Their counter keys are not the cluster's.
     own_rules_without_cluster_keys: ArcSwapOption<RuleBook>,
     /// The startup rules, for proxies that ask before any rules are in force.
@@ -94,6 +95,7 @@ impl SharedState {
             key_limit_log: KeyLimitLog::default(),
             top_keys: Arc::clone(&top_keys),
             stream: stream.clone(),
+            own_rules: own_rules.clone(),
             last_known: startup.as_ref().map(|StartupRules { book, region, .. }| {
                 Arc::new(ActiveRules {
                     book: Arc::clone(book),
@@ -284,6 +286,9 @@ impl Host for EngineHost {
 
     fn readiness(&self) -> Readiness {
         match self.readiness_gate.get() {
+            Readiness::Ready if self.own_rules.as_ref().is_some_and(|own| own.books.borrow().is_none()) => {
+                Readiness::NotReady("waiting for valid rules from the control plane".to_owned())
+            }
             Readiness::Ready if self.rules.active().is_none() => {
                 let why = self.stream.away().map_or_else(String::new, |away| format!(": {away}"));
                 Readiness::NotReady(format!("waiting for a node to hand out its rules{why}"))

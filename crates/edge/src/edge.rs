@@ -19,6 +19,7 @@ use leasehold_identity::{Credentials, Domains, Role};
 use leasehold_service::listeners::{
     self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener, SETTLEMENTS_TIMEOUT,
 };
+use leasehold_service::metrics::CertificateMeters;
 use leasehold_service::security::{FileError, Watch};
 use leasehold_service::{NewEvent, Security};
 use tokio::net::TcpListener;
@@ -236,6 +237,12 @@ impl Edge {
         let [for_rules, for_metrics] = [&self.core; 2].map(Arc::clone);
         Backend::new(Arc::clone(&self.core), move || Admin::rules_status(&*for_rules))
             .with_metrics(move || Admin::metrics(&*for_metrics))
+    }
+
+    /// The TLS metrics, for a listener that the embedding program adds.
+    #[must_use]
+    pub fn certificate_meters(&self) -> CertificateMeters {
+        self.core.metrics.certificates()
     }
 
     /// Decision and lease statistics since startup.

@@ -24,7 +24,7 @@ use crate::verify::{CertificateInfo, ExpectedPeer, RoleVerifier, parse_certifica
 use crate::{Name, Role, RoleMap};
 
 /// A file with more CAs is probably a system trust store, which would admit any publicly issued certificate.
-const CAS_MAX: usize = 32;
+pub(crate) const CAS_MAX: usize = 32;
 
 /// The maximum length of a certificate chain.
 const CHAIN_MAX: usize = 8;
@@ -369,7 +369,7 @@ fn own_certificate(chain: &Chain, roles: &RoleMap) -> Result<OwnCertificate, Pem
         .first()
         .and_then(|first| parse_with_roles(first, roles))
         .ok_or_else(|| error("it is not an X.509 certificate".to_owned()))?;
-    let CertificateInfo { name, not_after } = info;
+    let CertificateInfo { name, not_after, .. } = info;
     let name = name.map_err(|no_name| error(no_name.to_string()))?;
     Ok(OwnCertificate { name: Arc::new(name), not_after, chain: chain.clone() })
 }

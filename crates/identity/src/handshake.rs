@@ -241,6 +241,6 @@ fn readable(error: io::Error) -> io::Error {
     }
 }
 
-fn valid_for(not_after: u64) -> Duration {
+pub(crate) fn valid_for(not_after: u64) -> Duration {
     Duration::from_secs(not_after.saturating_sub(UnixTime::now().as_secs()))
 }

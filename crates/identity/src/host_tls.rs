@@ -3,8 +3,10 @@
 //! Invariant: a peer gets no role from it. Both ends speak only TLS 1.3 and HTTP/2.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use std::{fmt, io};
 
 use arc_swap::ArcSwap;
@@ -22,9 +24,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tower_service::Service;
 
 use crate::connector::{Connecting, dial, host};
-use crate::credentials::{certificates, chain, key, key_error, pem_error};
+use crate::credentials::{self, certificates, chain, key, key_error, pem_error};
 use crate::failure::{FailureCallback, PendingHandshake};
-use crate::verify::lists_dns_name;
+use crate::handshake::valid_for;
+use crate::verify::{host_names, parse_certificate};
 use crate::{
     Callee, ClientStream, HandshakeError, HandshakeFailure, ListenerKind, Part as PemFile, Pem, PemError,
     ServerStream,
@@ -35,9 +38,16 @@ const CAS_MAX: usize = 1024;
 
 /// Accepts TLS connections, without assigning roles.
 pub struct HostAcceptor {
-    config: ArcSwap<ServerConfig>,
+    loaded: ArcSwap<Loaded>,
     client_name: Option<String>,
     observer: FailureCallback,
+}
+
+struct Loaded {
+    config: Arc<ServerConfig>,
+    /// The Unix times in which the server's certificate is valid.
+    validity: RangeInclusive<u64>,
+    ca_not_after: Option<u64>,
 }
 
 /// A TLS connector for tonic's channels that verifies the server's host name.
@@ -58,15 +68,33 @@ impl HostAcceptor {
         client_name: Option<String>,
         observer: impl Fn(&HandshakeFailure<'_>) + Send + Sync + 'static,
     ) -> Result<Self, PemError> {
-        Ok(Self { config: ArcSwap::new(server_config(pem)?), client_name, observer: Box::new(observer) })
+        Ok(Self { loaded: ArcSwap::from_pointee(load(pem)?), client_name, observer: Box::new(observer) })
     }
 
-    /// Uses other files for new connections.
+    /// Uses other files for new connections. `now` is in seconds since the Unix epoch.
     ///
     /// # Errors
     /// [`PemError`]; the previous files stay in use.
-    pub fn replace(&self, pem: &Pem) -> Result<(), PemError> {
-        server_config(pem).map(|config| self.config.store(config))
+    pub fn replace(&self, pem: &Pem, now: u64) -> Result<(), PemError> {
+        let next = load(pem)?;
+        if !next.validity.contains(&now) {
+            let fault = if now < *next.validity.start() { "is not valid yet" } else { "has expired" };
+            return Err(pem_error(PemFile::Certificate, &format!("it {fault}, so clients would refuse it")));
+        }
+        self.loaded.store(Arc::new(next));
+        Ok(())
+    }
+
+    /// When the certificate expires, in seconds since the Unix epoch.
+    #[must_use]
+    pub fn not_after(&self) -> u64 {
+        *self.loaded.load().validity.end()
+    }
+
+    /// The same for the first of its intermediates and the clients' CAs. A file of over 32 CAs, such as a system's, is left out.
+    #[must_use]
+    pub fn ca_not_after(&self) -> Option<u64> {
+        self.loaded.load().ca_not_after
     }
 
     /// Accepts a connection. The caller sets the deadline.
@@ -83,7 +111,7 @@ impl HostAcceptor {
             listener: ListenerKind::Clients,
             peer: Some(peer),
         };
-        let accepted = TlsAcceptor::from(self.config.load_full()).accept(stream).await;
+        let accepted = TlsAcceptor::from(Arc::clone(&self.loaded.load_full().config)).accept(stream).await;
         let result = accepted.map_err(HandshakeError::Io).and_then(|stream| match &self.client_name {
             Some(name) if !client_certificate(&stream).is_some_and(|client| is_valid_for(client, name)) => {
                 // `NotMeant`: this listener does not accept the peer's identity.
@@ -96,6 +124,12 @@ impl HostAcceptor {
     }
 }
 
+/// The time until the client's certificate expires, if it presented one.
+#[must_use]
+pub fn client_valid_for<S>(stream: &ServerStream<S>) -> Option<Duration> {
+    client_certificate(stream).and_then(parse_certificate).map(|client| valid_for(client.not_after))
+}
+
 fn client_certificate<S>(stream: &ServerStream<S>) -> Option<&CertificateDer<'static>> {
     stream.get_ref().1.peer_certificates()?.first()
 }
@@ -104,9 +138,19 @@ fn client_certificate<S>(stream: &ServerStream<S>) -> Option<&CertificateDer<'st
 fn is_valid_for(certificate: &CertificateDer<'_>, name: &str) -> bool {
     match (ServerName::try_from(name), ParsedCertificate::try_from(certificate)) {
         (Ok(name), Ok(parsed)) => verify_server_name(&parsed, &name).is_ok(),
-        (Err(_), _) => lists_dns_name(certificate, name),
+        (Err(_), _) => host_names(certificate).iter().any(|listed| listed.eq_ignore_ascii_case(name)),
         (_, Err(_)) => false,
     }
+}
+
+fn load(pem: &Pem) -> Result<Loaded, PemError> {
+    let (config, chain) = (server_config(pem)?, chain(&pem.certificate)?);
+    let own = chain.first().and_then(parse_certificate);
+    let own = own.ok_or_else(|| pem_error(PemFile::Certificate, &"it is not an X.509 certificate"))?;
+    let cas = certificates(PemFile::Ca, &pem.ca, credentials::CAS_MAX).unwrap_or_default();
+    let ca_not_after =
+        chain[1..].iter().chain(&cas).filter_map(parse_certificate).map(|ca| ca.not_after).min();
+    Ok(Loaded { config, validity: own.not_before..=own.not_after, ca_not_after })
 }
 
 fn server_config(pem: &Pem) -> Result<Arc<ServerConfig>, PemError> {

@@ -13,7 +13,7 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::verify::{has_public_key, uri_of};
+use crate::verify::{has_public_key, host_names, uri_of};
 use crate::{Name, is_name};
 
 /// Certificates are backdated to tolerate clock skew.
@@ -92,6 +92,12 @@ pub fn cluster_of(ca_certificate: &str) -> Option<String> {
     let certificate = CertificateDer::from_pem_slice(ca_certificate.as_bytes()).ok()?;
     let cluster = uri_of(&certificate, CA_SCHEME)?;
     is_name(&cluster).then_some(cluster)
+}
+
+/// The DNS names and IP addresses of the first certificate in a PEM text.
+#[must_use]
+pub fn addresses_of(certificate: &str) -> Vec<String> {
+    CertificateDer::from_pem_slice(certificate.as_bytes()).map(|first| host_names(&first)).unwrap_or_default()
 }
 
 /// Issues a certificate. `addresses` become subject alternative names, for clients that verify host names.

@@ -28,7 +28,7 @@ pub use handshake::{
 // Former names.
 pub use handshake::{ListenerKind as Door, PeerCertificate as Shown};
 // TLS that verifies host names instead of roles, as envoyproxy/ratelimit does.
-pub use host_tls::{HostAcceptor, HostConnector};
+pub use host_tls::{HostAcceptor, HostConnector, client_valid_for};
 pub use keys::{ApiKey, ApiKeys, KeyRecord, KeysError, NewKey};
 // A `Name` is the identity in a certificate.
 pub use name::{DOMAINS_MAX, Domains, NAME_BYTES_MAX, Name, NameError, Role, is_name};

@@ -3,6 +3,7 @@
 //! Invariant: a server is identified by its CA, role and cluster, not by its host name. Addresses change, and the nodes
 //! of a cluster are interchangeable.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -24,6 +25,8 @@ pub(crate) struct CertificateInfo {
     pub(crate) name: Result<Name, NoName>,
     /// When it expires, in seconds since the Unix epoch.
     pub(crate) not_after: u64,
+    /// When it becomes valid.
+    pub(crate) not_before: u64,
 }
 
 /// Why a certificate has no identity.
@@ -48,6 +51,7 @@ pub(crate) fn parse_certificate(certificate: &CertificateDer<'_>) -> Option<Cert
 pub(crate) fn parse_with_roles(certificate: &CertificateDer<'_>, roles: &RoleMap) -> Option<CertificateInfo> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let not_after = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0);
+    let not_before = u64::try_from(parsed.validity().not_before.timestamp()).unwrap_or(0);
     let names = parsed.subject_alternative_name().ok().flatten();
     let uris = names.iter().flat_map(|names| &names.value.general_names).filter_map(uri);
     let uris = uris.filter(|uri| uri.starts_with(SCHEME));
@@ -57,7 +61,7 @@ pub(crate) fn parse_with_roles(certificate: &CertificateDer<'_>, roles: &RoleMap
         [uri] => uri.parse().map_err(NoName::Wrong),
         _ => Err(NoName::Several),
     };
-    Some(CertificateInfo { name, not_after })
+    Some(CertificateInfo { name, not_after, not_before })
 }
 
 /// The rest of the first URI in the certificate that starts with `scheme`.
@@ -68,12 +72,19 @@ pub(crate) fn uri_of(certificate: &CertificateDer<'_>, scheme: &str) -> Option<S
     uris.find_map(|uri| uri.strip_prefix(scheme).map(str::to_owned))
 }
 
-/// Whether one of the certificate's DNS names is spelled as `name`, in any case.
-pub(crate) fn lists_dns_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
-    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
+/// The certificate's DNS names and IP addresses.
+pub(crate) fn host_names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Vec::new() };
     let names = parsed.subject_alternative_name().ok().flatten();
-    let mut names = names.iter().flat_map(|names| &names.value.general_names);
-    names.any(|listed| matches!(listed, GeneralName::DNSName(listed) if listed.eq_ignore_ascii_case(name)))
+    let host_name = |name: &GeneralName<'_>| {
+        if let GeneralName::DNSName(name) = *name {
+            return Some(name.to_owned());
+        }
+        let GeneralName::IPAddress(bytes) = *name else { return None };
+        let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+        v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok().map(|address| address.to_string())
+    };
+    names.iter().flat_map(|names| &names.value.general_names).filter_map(host_name).collect()
 }
 
 /// Whether the certificate is for this raw public key.

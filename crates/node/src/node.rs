@@ -16,6 +16,7 @@ use leasehold_model::RulesVersion;
 use leasehold_service::listeners::{
     self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener, SETTLEMENTS_TIMEOUT,
 };
+use leasehold_service::metrics::CertificateMeters;
 use leasehold_service::{EventLog, NewEvent, ReadinessGate, Security};
 use leasehold_task::spawn_tracked;
 use tokio::net::TcpListener;
@@ -32,7 +33,7 @@ use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
 use crate::lease_service::{Broker, LeaseService, NodeInfo, Owners, Relay};
 use crate::rules::{self, ControlWatcher, FileRules, RuleFileWatcher, RuleStore, RulesInForce};
-use crate::{StartOptions, clock};
+use crate::{RuleSource, StartOptions, clock};
 
 /// How often an idle standalone shard evicts counters that equal a fresh one.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
@@ -63,6 +64,7 @@ pub struct Node {
     store: Option<Cluster>,
     ratelimit_backend: Backend,
     readiness_gate: Arc<ReadinessGate>,
+    certificate_meters: CertificateMeters,
     events: Arc<EventLog>,
     /// The leases that this node holds.
     leases: Option<Arc<NodeLeases>>,
@@ -177,7 +179,11 @@ impl Node {
             admin: bind("admin.listen", config.admin.listen).await?,
         };
         // Set readiness first, so that connections already in the accept queue find a ready node.
-        core.readiness_gate.set(Readiness::Ready);
+        core.readiness_gate.set(if options.rule_source == RuleSource::Pushed {
+            Readiness::NotReady("waiting for valid rules from the control plane".to_owned())
+        } else {
+            Readiness::Ready
+        });
         let node = Self::serve(&config, options, ports, &core, &security, (boot::node_info(&config), None));
         spawn_tracked(&node.background, watch.run(node.stop.clone()));
         spawn_tracked(&node.background, EventRecorder::new(&core).run(node.stop.clone()));
@@ -319,6 +325,7 @@ impl Node {
             ratelimit_backend: Backend::new(Arc::clone(core), move || rules.status()),
             rule_store: core.rule_store.clone(),
             readiness_gate: Arc::clone(&core.readiness_gate),
+            certificate_meters: core.metrics.certificates(),
             events: Arc::clone(&core.events),
             store: None,
             leases: None,
@@ -343,6 +350,12 @@ impl Node {
     #[must_use]
     pub fn ratelimit_backend(&self) -> Backend {
         self.ratelimit_backend.clone()
+    }
+
+    /// The TLS metrics, for a listener that the embedding program adds.
+    #[must_use]
+    pub fn certificate_meters(&self) -> CertificateMeters {
+        self.certificate_meters.clone()
     }
 
     /// The bound address of the admin listener.
@@ -398,12 +411,14 @@ impl Node {
     }
 
     /// Replaces all rules of a standalone node with [`RuleSource::Pushed`](crate::RuleSource::Pushed). Each file is a name
-    /// and a text.
+    /// and a text. Such a node is not ready before it has any.
     ///
     /// # Errors
     /// The rules are invalid, or the node has another source. The old rules stay in force.
     pub async fn replace_rules(&self, files: Vec<(String, String)>) -> Result<(), AdminError> {
-        self.rule_store.replace(files).await
+        self.rule_store.replace(files).await?;
+        self.readiness_gate.set(Readiness::Ready);
+        Ok(())
     }
 
     /// Completes when this node has been decommissioned, has no replicas left, and has reported not ready for a few seconds.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use leasehold_front::{Authenticator, SharedKeys};
-use leasehold_identity::{ApiKeys, Credentials, KeyRecord, ListenerKind, Part, Pem};
+use leasehold_identity::{ApiKeys, Credentials, KeyRecord, ListenerKind, Part, Pem, PemError};
 use serde::Deserialize;
 
 use crate::config::read::parse;
@@ -23,7 +23,7 @@ use crate::files::read_text;
 pub use handshakes::handshake_logger;
 // Reads the file named by `LEASEHOLD_ROLES`, which assigns roles to certificates.
 pub use roles::role_map;
-pub use watch::{RELOADED_WITHIN, Watch};
+pub use watch::{CertificateFiles, RELOADED_WITHIN, Watch};
 
 /// The largest PEM file, enough for dozens of certificates.
 const PEM_BYTES_MAX: usize = 256 << 10;
@@ -129,14 +129,37 @@ impl Security {
 
 fn credentials(tls: &TlsConfig) -> Result<(Pem, Credentials), FileError> {
     let pem = read_pem(tls)?;
-    let credentials = Credentials::with_roles(&pem, role_map()?).map_err(|error| {
-        let (field, path) = tls.field_and_path(error.part);
-        FileError { field, path: path.to_owned(), message: error.message }
-    })?;
+    let credentials = Credentials::with_roles(&pem, role_map()?).map_err(|error| tls.file_error(error))?;
     Ok((pem, credentials))
 }
 
+/// The process's own certificate, and its files.
+struct OwnCertificate(TlsConfig, Credentials);
+
+impl CertificateFiles for OwnCertificate {
+    fn read(&self) -> Result<Pem, String> {
+        read_pem(&self.0).map_err(|error| error.to_string())
+    }
+
+    fn replace(&self, pem: &Pem, now: u64) -> Result<(), String> {
+        self.1.replace(pem, now).map_err(|error| self.0.file_error(error).to_string())
+    }
+
+    fn name(&self) -> String {
+        self.1.name().map(|name| name.to_string()).unwrap_or_default()
+    }
+
+    fn not_after(&self) -> (Option<u64>, Option<u64>) {
+        (self.1.not_after(), Some(self.1.ca_not_after()))
+    }
+}
+
 impl TlsConfig {
+    fn file_error(&self, error: PemError) -> FileError {
+        let (field, path) = self.field_and_path(error.part);
+        FileError { field, path: path.to_owned(), message: error.message }
+    }
+
     fn field_and_path(&self, part: Part) -> (&'static str, &Path) {
         match part {
             Part::Ca => ("tls.ca", &self.ca),

@@ -79,7 +79,7 @@ pub(crate) struct IssueArgs {
     /// How many days it is valid.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
-    /// Overwrite existing files, to renew a certificate.
+    /// Overwrite existing files, to renew a certificate. Without --address, it keeps its addresses.
     #[arg(long)]
     force: bool,
 }
@@ -125,15 +125,22 @@ fn issue(args: &IssueArgs, format: Format) -> Result<Outcome, Failure> {
     let ca =
         Issued { certificate: read(&args.dir.join(CA_CERTIFICATE))?, key: read(&args.dir.join(CA_KEY))? };
     let name = name(args, issue::cluster_of(&ca.certificate))?;
-    let issued = issue::issue(&ca, &name, &args.addresses, validity(args.days)).map_err(Failure::usage)?;
     let file = |extension: &str| args.dir.join(format!("{}-{}.{extension}", name.role, name.name));
     let (certificate, key) = (file("pem"), file("key"));
+    let mut addresses = args.addresses.clone();
+    if args.force && addresses.is_empty() {
+        // A process loads the renewed certificate at once, and its clients would refuse one without their names.
+        addresses = issue::addresses_of(&read_text(&certificate, PEM_BYTES_MAX).unwrap_or_default());
+    }
+    let issued = issue::issue(&ca, &name, &addresses, validity(args.days)).map_err(Failure::usage)?;
     write(&args.dir, [(&certificate, &issued.certificate), (&key, &issued.key)], args.force)?;
     let what = match name.role {
         Role::Edge => format!("{}, which may spend {}", name.display_name(), name.domains),
         Role::Node | Role::Admin | Role::Observer => name.display_name(),
     };
     let what = format!("a certificate for {what}, of cluster {}, for {} days", name.cluster, args.days);
+    let what =
+        if addresses.is_empty() { what } else { format!("{what}, valid for {}", addresses.join(", ")) };
     report(
         format,
         &what,

@@ -121,7 +121,11 @@ async fn start(args: &Args, config: Config, settings: &Settings) -> Result<Runni
     while waits_for_rules && !server.has_rules() {
         tokio::time::sleep(STARTUP_POLL).await;
     }
-    let listeners = Listeners::open(backend, settings, limits, &mut tasks).await?;
+    let meters = match &*server {
+        Server::Node(node) => node.certificate_meters(),
+        Server::Replica(replica) => replica.edge.certificate_meters(),
+    };
+    let listeners = Listeners::open(backend, settings, limits, meters, &mut tasks).await?;
     Ok(Running { server, listeners, tasks })
 }
 

@@ -87,9 +87,10 @@ pub(super) async fn run(
                 let Some(stream) = with_handshake_timeout(accepting, limits, &draining).await else {
                     return true;
                 };
+                let valid_for = leasehold_identity::client_valid_for(&stream);
                 (
                     Box::new(stream),
-                    Handshake { peer, certificate: None, protocol: Protocol::Http2, valid_for: None },
+                    Handshake { peer, certificate: None, protocol: Protocol::Http2, valid_for },
                 )
             }
             (Some((credentials, kind)), _) => {

@@ -15,6 +15,8 @@ use super::{ReloadLabels, ReloadResult};
 #[derive(Clone, Debug)]
 pub struct CertificateMeters {
     expiry: Family<Labels, Gauge<u64, AtomicU64>>,
+    /// The labels of a certificate and of its CA.
+    labels: [&'static str; 2],
     accepted: Counter,
     refused: Counter,
     handshake_failures: Family<FailureLabels, Counter>,
@@ -35,7 +37,7 @@ pub enum Certificate {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {
-    certificate: Certificate,
+    certificate: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -60,14 +62,22 @@ impl CertificateMeters {
         registry.register("leasehold_tls_handshake_failures", help, handshake_failures.clone());
         Self {
             expiry,
+            labels: ["own", "ca"],
             handshake_failures,
             accepted: reloads.get_or_create_owned(&ReloadLabels { result: ReloadResult::accepted }),
             refused: reloads.get_or_create_owned(&ReloadLabels { result: ReloadResult::refused }),
         }
     }
 
+    /// The meters of a listener with a certificate of its own.
+    pub(crate) fn of_listener(self) -> Self {
+        Self { labels: ["listener", "listener_ca"], ..self }
+    }
+
     /// Sets a certificate's expiry, in Unix seconds.
     pub fn set_expiry(&self, certificate: Certificate, not_after: u64) {
+        let [own, ca] = self.labels;
+        let certificate = if certificate == Certificate::own { own } else { ca };
         self.expiry.get_or_create(&Labels { certificate }).set(not_after);
     }
 

@@ -10,27 +10,24 @@ use crate::metrics::CertificateMeters;
 /// Each cause is logged at WARN this often at most, and at DEBUG otherwise: clients must not be able to fill the log.
 const WARN_INTERVAL_SECONDS: u64 = 60;
 
-/// Logs the failed handshakes of a listener that has no metrics of its own.
-pub fn handshake_logger() -> impl Fn(&HandshakeFailure<'_>) + Send + Sync {
-    let (log, started) = (FailureLog::default(), tokio::time::Instant::now());
+/// Counts and logs a listener's failed handshakes.
+pub fn handshake_logger(meters: CertificateMeters) -> impl Fn(&HandshakeFailure<'_>) + Send + Sync {
+    let (log, started) = (FailureLog::new(meters), tokio::time::Instant::now());
     move |failure| log.record(failure, started.elapsed().as_secs())
 }
 
-#[derive(Default)]
 pub(super) struct FailureLog {
-    meters: Option<CertificateMeters>,
+    meters: CertificateMeters,
     warned_at_seconds: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 impl FailureLog {
     pub(super) fn new(meters: CertificateMeters) -> Self {
-        Self { meters: Some(meters), warned_at_seconds: Mutex::default() }
+        Self { meters, warned_at_seconds: Mutex::default() }
     }
 
     pub(super) fn record(&self, failure: &HandshakeFailure<'_>, now_seconds: u64) {
-        if let Some(meters) = &self.meters {
-            meters.handshake_failed(failure.cause);
-        }
+        self.meters.handshake_failed(failure.cause);
         let (listener, reason, fix) = (failure.listener, failure.cause.name(), failure.cause.fix());
         let peer = failure.peer.map(tracing::field::display);
         let error = failure.error.map(tracing::field::display);

@@ -11,7 +11,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::handshakes::FailureLog;
-use super::{ConfiguredPaths, Security, api_keys, read_pem};
+use super::{OwnCertificate, Security, api_keys};
 use crate::metrics::{Certificate, CertificateMeters};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,9 +26,31 @@ const DAY_SECONDS: u64 = 86_400;
 /// Returns the Unix time in seconds.
 type UnixClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
+/// A certificate in use, and the files that it is reloaded from. Errors name the file.
+pub trait CertificateFiles: Send + Sync {
+    /// Blocks on the disk.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    fn read(&self) -> Result<Pem, String>;
+
+    /// Uses `pem` for new connections. Times are in seconds since the Unix epoch.
+    ///
+    /// # Errors
+    /// It cannot be used at `now`, and nothing has changed.
+    fn replace(&self, pem: &Pem, now: u64) -> Result<(), String>;
+
+    /// What the log calls it.
+    fn name(&self) -> String;
+
+    /// When it expires, and when the first of its CAs does.
+    fn not_after(&self) -> (Option<u64>, Option<u64>);
+}
+
 /// The task that reloads certificates and API keys.
 pub struct Watch {
     security: Security,
+    certificate: Option<Arc<dyn CertificateFiles>>,
     meters: CertificateMeters,
     unix_clock: UnixClock,
     certificates: Debounced<Pem>,
@@ -76,7 +98,9 @@ impl Watch {
             let (log, unix_clock) = (FailureLog::new(meters.clone()), Arc::clone(&unix_clock));
             credentials.on_failed_handshake(move |failure| log.record(failure, unix_clock()));
         }
+        let own = security.files.tls.clone().zip(security.credentials.clone());
         let watch = Self {
+            certificate: own.map(|(tls, credentials)| Arc::new(OwnCertificate(tls, credentials)) as _),
             certificates: Debounced::in_use(security.startup_contents.pem.clone()),
             keys: Debounced::in_use(security.startup_contents.keys.clone()),
             security,
@@ -89,18 +113,35 @@ impl Watch {
         watch
     }
 
+    /// Watches the certificate of a listener that has its own, which was just loaded from `pem`.
+    #[must_use]
+    pub fn of_listener(
+        certificate: Arc<dyn CertificateFiles>,
+        pem: Pem,
+        meters: CertificateMeters,
+        unix_clock: UnixClock,
+    ) -> Self {
+        let watch = Self {
+            certificate: Some(certificate),
+            certificates: Debounced::in_use(Some(pem)),
+            ..Self::new(Security::default(), meters.of_listener(), unix_clock)
+        };
+        watch.export_expiry();
+        watch
+    }
+
     /// Polls until `stop`. Returns at once if no files are configured.
     pub async fn run(mut self, stop: CancellationToken) {
-        let ConfiguredPaths { tls, keys } = self.security.files.clone();
-        if tls.is_none() && keys.is_none() {
+        let (certificate, keys) = (self.certificate.clone(), self.security.files.keys.clone());
+        if certificate.is_none() && keys.is_none() {
             return;
         }
         let mut tick = interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while stop.run_until_cancelled(tick.tick()).await.is_some() {
-            let (tls, keys) = (tls.clone(), keys.clone());
+            let (certificate, keys) = (certificate.clone(), keys.clone());
             let poll = move || {
-                let pem = tls.map(|tls| read_pem(&tls).map_err(|error| error.to_string()));
+                let pem = certificate.map(|certificate| certificate.read());
                 let keys =
                     keys.map(|path| api_keys(&path).map(|(text, _)| text).map_err(|error| error.to_string()));
                 (pem, keys)
@@ -118,20 +159,13 @@ impl Watch {
     }
 
     fn reload_certificates(&mut self, content: Result<Pem, String>) {
-        let Some(credentials) = &self.security.credentials else { return };
+        let Some(certificate) = &self.certificate else { return };
         let is_new = self.certificates.poll(content.clone()).is_some();
         let is_retry = self.refused && self.certificates.handled.as_ref() == Some(&content);
         if !is_new && !is_retry {
             return;
         }
-        let replaced = content.and_then(|pem| {
-            credentials.replace(&pem, (self.unix_clock)()).map_err(|error| {
-                let files = self.security.files.tls.as_ref().map(|tls| tls.field_and_path(error.part));
-                let (field, path) =
-                    files.map_or(("tls", String::new()), |(field, path)| (field, path.display().to_string()));
-                format!("{field} {path}: {error}")
-            })
-        });
+        let replaced = content.and_then(|pem| certificate.replace(&pem, (self.unix_clock)()));
         self.refused = replaced.is_err();
         if self.refused && !is_new {
             return;
@@ -139,8 +173,8 @@ impl Watch {
         self.meters.reloaded(replaced.is_ok());
         match replaced {
             Ok(()) => {
-                let name = credentials.name().map(|name| name.to_string()).unwrap_or_default();
-                tracing::info!(name, not_after = credentials.not_after(), "a new certificate is in use");
+                let (name, (not_after, _)) = (certificate.name(), certificate.not_after());
+                tracing::info!(name, not_after, "a new certificate is in use");
                 self.warned_at = None;
                 self.export_expiry();
             }
@@ -164,19 +198,20 @@ impl Watch {
     }
 
     fn export_expiry(&self) {
-        if let Some(credentials) = &self.security.credentials {
-            self.meters.set_expiry(Certificate::ca, credentials.ca_not_after());
-            if let Some(not_after) = credentials.not_after() {
-                self.meters.set_expiry(Certificate::own, not_after);
+        let (own, ca) =
+            self.certificate.as_ref().map(|certificate| certificate.not_after()).unwrap_or_default();
+        for (which, not_after) in [(Certificate::ca, ca), (Certificate::own, own)] {
+            if let Some(not_after) = not_after {
+                self.meters.set_expiry(which, not_after);
             }
         }
     }
 
     /// Warns once a day until the certificate is replaced, and when it expires.
     fn warn_of_expiry(&mut self) {
-        let Some(credentials) = &self.security.credentials else { return };
-        let now = (self.unix_clock)();
-        let (own, ca) = (credentials.not_after().unwrap_or(u64::MAX), credentials.ca_not_after());
+        let Some(certificate) = &self.certificate else { return };
+        let (now, (own, ca)) = ((self.unix_clock)(), certificate.not_after());
+        let (own, ca) = (own.unwrap_or(u64::MAX), ca.unwrap_or(u64::MAX));
         let is_due = self.warned_at.is_none_or(|at| {
             now.saturating_sub(at) >= DAY_SECONDS
                 || [own, ca].into_iter().any(|expiry| at < expiry && expiry <= now)
@@ -190,9 +225,18 @@ impl Watch {
             ("the CA's certificate", ca, "may be rejected"),
         ] {
             match expiry.saturating_sub(now) {
-                0 => tracing::warn!(which, "has expired and {effect}; issue another"),
+                0 => tracing::warn!(
+                    which,
+                    name = certificate.name(),
+                    "has expired and {effect}; issue another"
+                ),
                 left @ 1..=WARN_BEFORE_SECONDS => {
-                    tracing::warn!(which, days = left / DAY_SECONDS, "expires soon; issue another");
+                    tracing::warn!(
+                        which,
+                        name = certificate.name(),
+                        days = left / DAY_SECONDS,
+                        "expires soon; issue another"
+                    );
                 }
                 _ => continue,
             }

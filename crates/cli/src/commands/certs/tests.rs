@@ -61,6 +61,18 @@ fn keys_are_owner_only_and_nothing_is_overwritten() {
 }
 
 #[test]
+fn a_renewed_certificate_keeps_its_addresses_unless_it_gets_others() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    certs(dir, "init --cluster prod --dir DIR").unwrap();
+    certs(dir, "issue node n1 --address 10.0.0.1 --address *.example --address ::1 --dir DIR").unwrap();
+    certs(dir, "issue node n1 --dir DIR --force").unwrap();
+    assert_eq!(issue::addresses_of(&text(dir, "node-n1.pem")), ["10.0.0.1", "*.example", "::1"]);
+    certs(dir, "issue node n1 --address n1 --dir DIR --force").unwrap();
+    assert_eq!(issue::addresses_of(&text(dir, "node-n1.pem")), ["n1"]);
+}
+
+#[test]
 fn an_invalid_request_fails_before_anything_is_written() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();

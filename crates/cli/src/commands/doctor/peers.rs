@@ -204,7 +204,11 @@ async fn upstream(
     timeout: Duration,
     findings: &mut Findings,
 ) {
-    let next_step = "start that node, or name others with upstreams";
+    let next_step = if matches!(address, Address::Tls(_)) {
+        "fix any problem with the certificates first; else start that node, or name others with upstreams"
+    } else {
+        "start that node, or name others with upstreams"
+    };
     match address {
         Address::Unix(path) => match UnixStream::connect(path).await {
             Ok(_) => findings.ok("nodes", format!("{address} can be connected to")),

@@ -7,6 +7,7 @@ use anyhow::Context;
 use leasehold_front::emulation::Backend;
 use leasehold_front::{ListenerOptions, ServerLimits, SocketListener, bind_dual_stack};
 use leasehold_service::listeners::{self, CLOSE_GRACE, RunningListener};
+use leasehold_service::metrics::CertificateMeters;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -27,6 +28,7 @@ impl Listeners {
         backend: Backend,
         settings: &Settings,
         limits: ServerLimits,
+        meters: CertificateMeters,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, Failure> {
         // Serves envoyproxy/ratelimit's APIs from `backend`, a node or a sidecar.
@@ -41,7 +43,12 @@ impl Listeners {
             ));
         }
         let mut grpc = ListenerOptions::with_age_max(Some(settings.connection_age_max));
-        grpc.tls = settings.tls.clone().map(|tls| tls.acceptor(tasks)).transpose().map_err(Failure::usage)?;
+        grpc.tls = settings
+            .tls
+            .clone()
+            .map(|tls| tls.acceptor(meters, tasks))
+            .transpose()
+            .map_err(Failure::usage)?;
         all.push(if let Some(path) = &settings.grpc_socket {
             let socket = SocketListener::bind(path, SOCKET_MODE).await;
             let socket = socket.with_context(|| format!("GRPC_UDS: cannot listen on {}", path.display()))?;

@@ -27,7 +27,9 @@ async fn start_node_with_room_for_ids(ids: u32) -> Node {
     config.counters.request_ids_per_domain_max = ids;
     let options = StartOptions { rule_source: RuleSource::Pushed, ..StartOptions::default() };
     let node = Node::start_with(config, options).await.expect("it starts");
+    assert!(node.not_ready().is_some_and(|reason| reason.contains("control plane")));
     set_rules(&node, ONE_RULE).await;
+    assert_eq!(node.not_ready(), None);
     node
 }
 
