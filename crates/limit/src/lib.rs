@@ -21,8 +21,9 @@ pub mod rules;
 mod share;
 mod state;
 
+pub use algorithm::ConversionCause;
 // For transfers between regions: credit that a small share has no room for yet, and the usage that may move.
-pub use algorithm::{ConversionCause, Surplus, TransferableUsage};
+pub use algorithm::{Surplus, TransferableUsage};
 // For write-behind: when a rule's charges must commit, and how long the charge for a crash can last.
 pub use commit::{CommitMode, UNCOMMITTED_LOSS_MAX};
 pub use decision::{Decision, RetryAfter, TokenRequest};

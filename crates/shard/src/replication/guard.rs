@@ -284,7 +284,7 @@ impl Guard {
         }
     }
 
-    /// Acts on acknowledgements and timeouts. `counter` reads the counter itself, as it is stored.
+    /// Acts on acknowledgements and timeouts. `counter` reads the counter itself, as it is stored or else under newer rules.
     pub(super) fn apply_acks_and_timeouts(
         &mut self,
         context: GuardContext<'_>,

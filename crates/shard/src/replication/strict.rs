@@ -185,7 +185,8 @@ impl Shard {
         let (context, peek) = self.guard_context(key, &spec, at);
         guard.apply_acks_and_timeouts(context, || {
             let is_in_use = self.tenant_if_in_use(key, at).is_some();
-            let stored = self.stored_spec(key).filter(|_| is_in_use).unwrap_or_else(|| Arc::clone(&spec));
+            let is_current = |stored: &Arc<LimitSpec>| is_in_use && stored.version >= spec.version;
+            let stored = self.stored_spec(key).filter(is_current).unwrap_or_else(|| Arc::clone(&spec));
             let (_, counter) = self.read_counter(key, &stored, at);
             (stored, counter)
         });

@@ -7,6 +7,7 @@ mod leases;
 mod lockouts;
 mod races;
 mod rollbacks;
+mod rule_changes;
 mod schedules;
 mod sides;
 

@@ -55,7 +55,7 @@ impl Side {
         if self.remainder > 0 && from < at && from.after(lasts()) <= at { 0 } else { self.remainder }
     }
 
-    /// The counter under `spec`. It is converted as a stored counter would be.
+    /// The counter under `spec`. It is converted as a stored counter would be, but not as of before its own charges.
     pub(super) fn counter_under(&self, spec: &LimitSpec, at: Stamp) -> Cow<'_, State> {
         let old = &self.spec.limit;
         if spec.limit.has_same_parameters(old) {
@@ -249,7 +249,6 @@ impl Guard {
                 former_members: 0,
             }
         });
-        side.adopt_newer_rules(&self.spec, at);
         side.former_members |= excluded & members;
         // Unstable units have counted R/before times, and now count R/after times.
         let after = self.regions() - u64::from(excluded.count_ones());

@@ -2,18 +2,12 @@
 
 use super::*;
 
-const NO_LINKS: fn(usize, usize) -> bool = |_, _| false;
+pub(super) const NO_LINKS: fn(usize, usize) -> bool = |_, _| false;
 const WITHOUT_REGION_2: fn(usize, usize) -> bool = |from, to| from != 2 && to != 2;
 
 impl Peers {
     /// Changes the limit, as a caller's own does.
-    fn change_rules(&mut self, limit: Limit) {
-        self.set_limit(limit);
-        (self.version, self.since) = (RulesVersion(2), self.at);
-        self.admitted.clear();
-    }
-
-    fn set_limit(&mut self, limit: Limit) {
+    pub(super) fn set_limit(&mut self, limit: Limit) {
         self.limit = limit.with_region_copy(self.limit.region_copy().expect("a copy"));
     }
 
@@ -498,50 +492,4 @@ fn idle_survivors_stop_announcing_sides() {
 
         assert_eq!(earlier, later, "seed {seed}");
     }
-}
-
-#[test]
-fn an_idle_side_refills_at_a_new_rate_from_the_change_of_rules() {
-    let bucket = |n| limit(Algorithm::TokenBucket { burst: 900 }, n, 3_600);
-    for (old, new) in [(900, 9), (9, 900)] {
-        let mut peers = Peers::new(3, bucket(old), Consistency::Strict);
-        peers.use_up(0, NO_LINKS);
-        peers.change_rules(bucket(new));
-        peers.pass(1_180_000);
-
-        peers.use_up(0, NO_LINKS);
-
-        // A third of the rate, for a third of an hour.
-        assert!(peers.total().abs_diff(new / 9) <= 1, "{} under {new}", peers.total());
-    }
-}
-
-#[test]
-fn a_longer_period_does_not_count_the_expired_usage_of_a_sides_log_again() {
-    let log = |seconds| limit(Algorithm::SlidingLog, 900, seconds);
-    let mut peers = Peers::new(3, log(100), Consistency::Strict);
-    peers.check(0, 250);
-    peers.rounds(1_200, NO_LINKS);
-    peers.check(0, 10);
-    assert_eq!(peers.total(), 260);
-    peers.rounds(1_200, NO_LINKS);
-    peers.change_rules(log(3_600));
-
-    peers.use_up(0, NO_LINKS);
-
-    assert_eq!(peers.total(), 900 / 3 - 10);
-}
-
-#[test]
-fn a_side_in_debt_does_not_owe_the_usage_above_a_lowered_burst() {
-    let bucket = |burst| limit(Algorithm::TokenBucket { burst }, 900, 3_600);
-    let mut peers = Peers::new(3, bucket(900), Consistency::Strict);
-    peers.use_up(0, NO_LINKS);
-    peers.perform(0, Operation::Report, 10);
-    peers.change_rules(bucket(90));
-    peers.pass(600_000);
-
-    peers.use_up(0, NO_LINKS);
-
-    assert!(peers.total().abs_diff(90 / 3) <= 2, "{}", peers.total());
 }
