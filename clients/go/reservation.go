@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"time"
 )
 
@@ -137,10 +138,11 @@ func (c *Client) forget(h *Hold) {
 }
 
 func (c *Client) renewUntilDone(ctx context.Context, decision Decision, onLost func(error)) {
+	isEnforced := slices.ContainsFunc(decision.Matched, func(m MatchedRule) bool { return m.Algorithm == "concurrency" && !m.Shadow })
 	lose := func() {
 		// What a failure mode allowed may never have had a slot.
-		if ctx.Err() == nil && !decision.Degraded {
-			c.warn("reservation lost", "it was not renewed within the rule's reservation_ttl")
+		if ctx.Err() == nil && isEnforced && !decision.Degraded {
+			c.warn("reservation lost", "its renewal was refused, or failed for the rule's reservation_ttl")
 			if onLost != nil {
 				onLost(ErrReservationLost)
 			}

@@ -74,6 +74,10 @@ domain: expiring
 limits:
   - { name: slots, per: [user], concurrency: 1, reservation_ttl: 1s }
 ---
+domain: expiring-shadow
+limits:
+  - { name: slots, per: [user], concurrency: 1, reservation_ttl: 1s, shadow: true }
+---
 domain: expiring-tokens
 limits:
   - { name: tokens, per: [user], limit: 100/day, reservation_ttl: 1s }

@@ -85,6 +85,15 @@ def test_a_subrequest_that_shares_meta_is_a_request_of_its_own(site: Site) -> No
     assert site.used() == [2, 0]
 
 
+def test_a_response_that_a_view_closes_does_not_end_its_request(site: Site) -> None:
+    def view(_: HttpRequest) -> HttpResponse:
+        HttpResponse().close()
+        return HttpResponse(status=503 if site.used() == [1, 1] else 200)
+
+    assert site.get([LIMITER], view, count_if={"*": lambda status: status < 500}) == 503
+    assert site.used() == [0, 0]
+
+
 def test_stacked_limiters_each_charge_once(site: Site) -> None:
     assert site.get([LIMITER, LIMITER], lambda _: HttpResponse()) == 200
     assert site.used() == [2, 0]

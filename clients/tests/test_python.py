@@ -1,6 +1,8 @@
 """Cases that only Python has, run without a driver."""
 
 import asyncio
+import gc
+import os
 import re
 import signal
 import socket
@@ -11,7 +13,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
@@ -219,6 +221,35 @@ def test_a_cancelled_task_still_reports_refunds_and_settles(node: str) -> None:
 
     asyncio.run(run())
     assert used(node, "quotas", user["user"]) == [27, 0]
+
+
+def test_a_settlement_is_retried_after_its_event_loop_has_ended(node: str, relay: Relay) -> None:
+    user = uuid4().hex
+    client = AsyncClient(relay.address, domain="quotas", on_unavailable="deny", timeout=TIMEOUT_SECONDS)
+
+    async def job() -> None:
+        async with client.hold({"user": user}, cost=70) as hold:
+            hold.cost, relay.fault = 10, "overload"
+
+    asyncio.run(job())
+    relay.fault = ""
+    for _ in polling("it is settled"):
+        if used(node, "quotas", user) == [10, 0]:
+            break
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
+def test_the_connections_of_closed_event_loops_do_not_pile_up(node: str) -> None:
+    client = AsyncClient(node, domain="quotas", on_unavailable="deny", timeout=TIMEOUT_SECONDS)
+    before = len(os.listdir("/dev/fd"))
+    for _ in range(20):
+        with closing(asyncio.new_event_loop()) as loop:
+            loop.run_until_complete(client.peek({"user": "a"}))
+    gc.collect()
+    left = len(os.listdir("/dev/fd")) - before
+    del client
+    gc.collect()
+    assert left <= 1
 
 
 def test_closing_does_not_wait_for_an_interrupted_settlement(relay: Relay) -> None:

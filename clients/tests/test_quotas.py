@@ -87,6 +87,14 @@ def test_a_hold_retries_renewal_until_its_slot_has_expired(client: Subject, rela
     assert all(kind in client.driver("warnings") for kind in ("reservation lost", "settling failed"))
 
 
+def test_a_shadow_rules_slot_is_never_lost(client: Subject, relay: Relay, block: str) -> None:
+    relay.overloaded = b'"reservation"'
+    with running(client.connect("expiring-shadow", addresses=[relay.address]), "hold", block) as lost:
+        relay.wait_for("renew")
+        time.sleep(1)
+    assert not lost.result(TIMEOUT_SECONDS)
+
+
 def test_a_slot_is_lost_while_its_renewal_hangs(client: Subject, relay: Relay, block: str) -> None:
     relay.delays["/v1/renew"] = 3600
     with running(client.connect("expiring", addresses=[relay.address], timeout_ms=3_600_000), "hold", block) as lost:

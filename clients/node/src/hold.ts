@@ -115,9 +115,10 @@ export class Hold {
   }
 
   #lose(): void {
+    const { degraded, matched } = this.decision;
     // What a failure mode allowed may never have had a slot.
-    if (this.decision.degraded) return;
-    this.#client.warn("reservation lost", "it was not renewed within the rule's reservation_ttl");
+    if (degraded || !matched.some(({ algorithm, shadow }) => algorithm === "concurrency" && !shadow)) return;
+    this.#client.warn("reservation lost", "its renewal was refused, or failed for the rule's reservation_ttl");
     this.#lost.abort(new Error("reservation lost"));
   }
 }

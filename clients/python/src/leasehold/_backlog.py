@@ -4,7 +4,6 @@ import os
 import random
 import threading
 from collections import deque
-from collections.abc import Callable
 from time import monotonic
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -38,8 +37,8 @@ class Backlog:
         self._client = client
         # A worker ends once this is no longer its own queue.
         self._pending: deque[Settlement] = deque()
-        # A worker survives neither a fork nor its event loop.
-        self._worker_runs: Callable[[], bool] | None = None
+        # It does not survive a fork. A task would not even survive the event loop that started it.
+        self._worker: threading.Thread | None = None
         self._backoff = 0.0
 
     def add(self, reservation: str, cost: int | None = None, costs: dict[str, int] | None = None) -> None:
@@ -48,18 +47,20 @@ class Backlog:
                 self._pending.append(Settlement(reservation, cost, costs, monotonic() + RETRY_SECONDS))
             else:
                 self._client._warn("settlement dropped", "too many are pending")
-            if not (self._worker_runs and self._worker_runs()):
+            if not (self._worker and self._worker.is_alive()):
                 self._backoff = 0
-                self._worker_runs = self._client._start_retrying(self._drain(self._pending))
+                run, steps = self._client._run_blocking, self._drain(self._pending)
+                self._worker = threading.Thread(target=run, args=[steps], name="leasehold-settling", daemon=True)
+                self._worker.start()
 
     def is_advancing(self) -> bool:
         """Settlements are pending, and the last attempt met no outage."""
         with _lock:
-            return bool(self._worker_runs and self._worker_runs() and not self._backoff)
+            return bool(self._worker and self._worker.is_alive() and not self._backoff)
 
     def clear(self) -> None:
         with _lock:
-            self._pending, self._worker_runs = deque(), None
+            self._pending, self._worker = deque(), None
 
     def _drain(self, pending: deque[Settlement]) -> "Steps[None]":
         while settlement := self._next(pending):

@@ -192,16 +192,12 @@ class Client(BaseClient):
         threading.Thread(target=renew, name="leasehold-renewal", daemon=True).start()
         return stopped.set
 
-    def _start_retrying(self, steps: Steps[None]) -> Callable[[], bool]:
-        thread = threading.Thread(target=self._run, args=[steps], name="leasehold-settling", daemon=True)
-        thread.start()
-        return thread.is_alive
+    def _run_blocking(self, steps: Steps[None]) -> None:
+        self._run(steps)
 
 
 class AsyncClient(BaseClient):
     """An asyncio client. Share one between tasks."""
-
-    _retrying: asyncio.Task[None] | None = None
 
     async def check(
         self,
@@ -307,9 +303,6 @@ class AsyncClient(BaseClient):
     async def aclose(self) -> None:
         """Waits up to `timeout` for holds to be settled, then stops retrying and closes the idle connections."""
         await self._run(self._close())
-        if (task := self._retrying) and task.get_loop() is asyncio.get_running_loop():
-            task.cancel()
-            await asyncio.wait([task])
         for pool in self._pools.values():
             await pool.close()
 
@@ -402,9 +395,8 @@ class AsyncClient(BaseClient):
 
         return _spawn(renew()).cancel
 
-    def _start_retrying(self, steps: Steps[None]) -> Callable[[], bool]:
-        task = self._retrying = _spawn(self._run(steps))
-        return lambda: not task.done() and task.get_loop().is_running()
+    def _run_blocking(self, steps: Steps[None]) -> None:
+        asyncio.run(self._run(steps))
 
 
 def _spawn(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:

@@ -96,8 +96,9 @@ class Hold:
         return time.monotonic() >= self._lost_at
 
     def _lose_at(self, moment: float) -> None:
+        is_enforced = any(rule.algorithm == "concurrency" and not rule.shadow for rule in self.decision.matched)
         # What a failure mode allowed may never have had a slot.
-        if self._open and not self.lost and not self.decision.degraded:
+        if self._open and is_enforced and not self.lost and not self.decision.degraded:
             self._lost_at = moment
 
 
@@ -250,8 +251,8 @@ class BaseClient(ABC):
         """Runs `_renew_hold` in the background, until the returned function is called."""
 
     @abstractmethod
-    def _start_retrying(self, steps: Steps[None]) -> Callable[[], bool]:
-        """Runs the steps in the background. The returned function tells whether they still run."""
+    def _run_blocking(self, steps: Steps[None]) -> None:
+        """Runs the steps in a thread that has no event loop."""
 
     def _renew_hold(self, hold: Hold) -> Steps[None]:
         started, ttl = time.monotonic(), hold.decision.expires_in or 0
@@ -275,7 +276,7 @@ class BaseClient(ABC):
 
     def _warn_if_lost(self, hold: Hold) -> None:
         if hold.lost:
-            self._warn("reservation lost", "it was not renewed within the rule's reservation_ttl")
+            self._warn("reservation lost", "its renewal was refused, or failed for the rule's reservation_ttl")
 
     def _release(self, hold: Hold) -> Steps[None]:
         """Only the first call has an effect. Only an invalid cost is an error, because the work is done."""

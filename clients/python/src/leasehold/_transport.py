@@ -204,6 +204,9 @@ class AsyncPool:
     async def post(self, path: str, body: bytes, timeout: float) -> Response:
         loop = asyncio.get_running_loop()
         if loop not in self._loops:
+            # A loop can be closed without its generators.
+            for other in filter(lambda other: other.is_closed(), list(self._loops)):
+                self._loops.pop(other, None)
             lifetime = self._lifetime(loop)
             self._loops[loop] = _LoopState(await anext(lifetime), asyncio.Semaphore(CONNECTIONS_MAX), lifetime)
         state, queued_at = self._loops[loop], monotonic()

@@ -32,12 +32,15 @@ class RateLimitMiddleware:
         self._key = f"leasehold.admission.{id(self)}"
         # A request has its thread to itself, under ASGI too. The signal also covers a response that is never sent.
         # A threading.local from before gevent's patching would be shared by all greenlets.
-        self._open = WeakKeyDictionary[threading.Thread, list[Admission]]()
+        self._open = WeakKeyDictionary[threading.Thread, list[tuple[HttpRequest, Admission]]]()
+        # Closing any response sends that signal, even inside a view.
+        self._running: set[HttpRequest] = set()
         request_finished.connect(self._request_finished)
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         # A subrequest is checked by itself, even if it has the META of its parent.
         parent = {self._key: request.META.pop(self._key)} if self._key in request.META else {}
+        self._running.add(request)
         try:
             response = self._get_response(request)
             if self._key not in request.META:
@@ -48,6 +51,7 @@ class RateLimitMiddleware:
                 self._finish(admission)
             raise
         finally:
+            self._running.discard(request)
             admission = request.META.pop(self._key, None)
             request.META.update(parent)
         if admission and not admission.refusal:
@@ -77,7 +81,7 @@ class RateLimitMiddleware:
         if admission.hold:
             # Outer middleware that retries can discard a stream unread, so a request can have several.
             thread = threading.current_thread()
-            self._open[thread] = [admission, *(other for other in self._open.get(thread, ()) if other.hold)]
+            self._open[thread] = [(request, admission), *(one for one in self._open.get(thread, ()) if one[1].hold)]
         return admission
 
     def _finish_after_stream(self, admission: Admission, response: StreamingHttpResponse) -> None:
@@ -100,8 +104,13 @@ class RateLimitMiddleware:
         response.streaming_content = async_stream(content) if isinstance(content, AsyncIterable) else stream(content)
 
     def _request_finished(self, **_: object) -> None:
-        for admission in self._open.pop(threading.current_thread(), ()):
-            self._finish(admission)
+        thread = threading.current_thread()
+        entries = self._open.pop(thread, [])
+        if running := [entry for entry in entries if entry[0] in self._running]:
+            self._open[thread] = running
+        for request, admission in entries:
+            if request not in self._running:
+                self._finish(admission)
 
     def _finish(self, admission: Admission) -> None:
         self._client._run(self._gate.finish(admission))
