@@ -142,6 +142,8 @@ pub enum Readiness {
 impl Readiness {
     /// The reason of a process that is shutting down.
     pub const DRAINING: &'static str = "draining";
+    /// The reason of a process whose rules are pushed to it, as over xDS, and that has none yet.
+    pub const AWAITING_RULES: &'static str = "waiting for valid rules from the control plane";
 
     /// Whether the process is shutting down, and so will not be ready again.
     #[must_use]

@@ -287,7 +287,7 @@ impl Host for EngineHost {
     fn readiness(&self) -> Readiness {
         match self.readiness_gate.get() {
             Readiness::Ready if self.own_rules.as_ref().is_some_and(|own| own.books.borrow().is_none()) => {
-                Readiness::NotReady("waiting for valid rules from the control plane".to_owned())
+                Readiness::NotReady(Readiness::AWAITING_RULES.to_owned())
             }
             Readiness::Ready if self.rules.active().is_none() => {
                 let why = self.stream.away().map_or_else(String::new, |away| format!(": {away}"));

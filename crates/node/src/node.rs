@@ -180,7 +180,7 @@ impl Node {
         };
         // Set readiness first, so that connections already in the accept queue find a ready node.
         core.readiness_gate.set(if options.rule_source == RuleSource::Pushed {
-            Readiness::NotReady("waiting for valid rules from the control plane".to_owned())
+            Readiness::NotReady(Readiness::AWAITING_RULES.to_owned())
         } else {
             Readiness::Ready
         });

@@ -65,11 +65,15 @@ struct Probe<D> {
 impl<D: Decider> Probe<D> {
     fn readiness(&self) -> Readiness {
         match self.decider.readiness() {
+            Readiness::NotReady(reason) if reason != Readiness::AWAITING_RULES => Readiness::NotReady(reason),
             // As in envoyproxy/ratelimit, only a named service needs rules.
-            Readiness::Ready if self.names_service && emulation::lacks_required_rules(&self.extensions) => {
-                Readiness::NotReady("there are no rules".to_owned())
+            Readiness::Ready | Readiness::NotReady(_) => {
+                if self.names_service && emulation::lacks_required_rules(&self.extensions) {
+                    Readiness::NotReady("there are no rules".to_owned())
+                } else {
+                    Readiness::Ready
+                }
             }
-            readiness @ (Readiness::Ready | Readiness::NotReady(_)) => readiness,
         }
     }
 }

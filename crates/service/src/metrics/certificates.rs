@@ -22,7 +22,7 @@ pub struct CertificateMeters {
     handshake_failures: Family<FailureLabels, Counter>,
 }
 
-/// The `certificate` label.
+/// Which certificate a series is about. For the process's own, this is the `certificate` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 #[expect(
     non_camel_case_types,
@@ -76,9 +76,16 @@ impl CertificateMeters {
 
     /// Sets a certificate's expiry, in Unix seconds.
     pub fn set_expiry(&self, certificate: Certificate, not_after: u64) {
+        self.expiry.get_or_create(&self.labels_of(certificate)).set(not_after);
+    }
+
+    pub(crate) fn remove_expiry(&self, certificate: Certificate) {
+        self.expiry.remove(&self.labels_of(certificate));
+    }
+
+    fn labels_of(&self, certificate: Certificate) -> Labels {
         let [own, ca] = self.labels;
-        let certificate = if certificate == Certificate::own { own } else { ca };
-        self.expiry.get_or_create(&Labels { certificate }).set(not_after);
+        Labels { certificate: if certificate == Certificate::own { own } else { ca } }
     }
 
     /// The former name of [`Self::set_expiry`].

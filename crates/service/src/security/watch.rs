@@ -201,8 +201,9 @@ impl Watch {
         let (own, ca) =
             self.certificate.as_ref().map(|certificate| certificate.not_after()).unwrap_or_default();
         for (which, not_after) in [(Certificate::ca, ca), (Certificate::own, own)] {
-            if let Some(not_after) = not_after {
-                self.meters.set_expiry(which, not_after);
+            match not_after {
+                Some(not_after) => self.meters.set_expiry(which, not_after),
+                None => self.meters.remove_expiry(which),
             }
         }
     }
