@@ -35,7 +35,7 @@ struct Held<D: Decider> {
 }
 
 impl SlotGuard {
-    /// Starts a task that renews the slots.
+    /// Starts a task that renews the slots. It counts their lifetime from now, so call it before waiting for a shaper's turn.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -49,7 +49,7 @@ impl SlotGuard {
         Self { _held: Arc::new(held), lost: vec![lost] }
     }
 
-    /// Completes once another caller may have one of its slots: a renewal was refused, or none was confirmed within
+    /// Completes once another caller may have its slot under an enforced rule: a renewal was refused, or none was confirmed within
     /// `reservation_ttl`. That also happens in an outage under a rule that fails open.
     pub async fn lost(&self) {
         select_all(self.lost.iter().map(|lost| Box::pin(lost.cancelled()))).await;
@@ -81,7 +81,7 @@ impl<D: Decider> Drop for Held<D> {
 async fn renew(decider: &impl Decider, reservation: &Reservation, lost: CancellationToken) {
     let Some(ttl) = reservation.slot_ttl().map(|ttl| Duration::from_nanos(ttl.0)) else { return };
     let lose = || {
-        if !lost.is_cancelled() {
+        if reservation.has_enforced_slot() && !lost.is_cancelled() {
             tracing::warn!(
                 domain = reservation.domain(),
                 "slot lost: it expired, or was settled, while in use"

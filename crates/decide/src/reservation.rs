@@ -51,7 +51,7 @@ pub(crate) struct ReservedCounter {
     /// Its owner had not answered in time, so the charge may still be on its way.
     pub(crate) is_late: bool,
     pub(crate) key: Key,
-    /// Of a bucket whose limit the rules set: its key before a region is chosen, by which a settlement looks up its current limit.
+    /// Of tokens whose limit the rules set: its key before a region is chosen, by which a settlement looks up its current limit.
     pub(crate) rule_key: Option<Key>,
     /// Derives the hold's key from the counter's: see [`leasehold_shard::hold_key`].
     pub(crate) hold: u64,
@@ -105,6 +105,12 @@ impl Reservation {
     #[must_use]
     pub fn slot_ttl(&self) -> Option<Nanos> {
         self.parts.iter().filter(|part| part.is_slot()).map(|part| part.limit.period()).min()
+    }
+
+    /// Whether it has a slot under a rule that is not a shadow rule.
+    #[must_use]
+    pub fn has_enforced_slot(&self) -> bool {
+        self.parts.iter().any(|part| part.kind == Kind::Slot)
     }
 
     /// Whether it was made without a secret, so that no owner knows of it.

@@ -203,3 +203,21 @@ async fn a_settlement_waits_for_the_rules_that_its_reservation_was_made_under() 
 
     assert_eq!((settled, world.left("some", &[("user", "a")])), (Ok(true), 99));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_settlement_charges_its_excess_under_the_current_limit() {
+    for algorithm in ["token_bucket", "fixed_window", "sliding_log", "sliding_counter"] {
+        let rules =
+            |limit| format!("  - {{ name: some, per: [user], limit: {limit}, algorithm: {algorithm} }}");
+        let world = World::new(&rules("10/1m"), Faults::default());
+        let client = world.client(1);
+        let reserved = client.reserve("api", &[("user", "a")], 2).await.expect("an answer");
+        world.change_rules(2, &rules("1000/8760h"));
+        tokio::time::sleep(Duration::from_millis(10)).await;
+
+        assert_eq!(client.settle(&reserved.reservation.expect("admitted"), 902).await, Ok(true));
+
+        tokio::time::sleep(Duration::from_secs(600)).await;
+        assert_eq!(world.left("some", &[("user", "a")]), 98, "{algorithm}");
+    }
+}

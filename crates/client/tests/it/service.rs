@@ -213,6 +213,14 @@ async fn a_guard_tells_when_its_slot_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shadow_rules_slot_is_never_lost() {
+    let world = World::new("  - { name: one, per: [user], concurrency: 1, shadow: true }", Faults::default());
+    let slot = hold_slot(&world.client(1)).await;
+    world.owner.set(|faults| faults.away = true);
+    assert!(timeout(Duration::from_secs(95), slot.lost()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_empty_request_id_makes_no_request_a_retry() {
     let client = World::new("  - { name: one, limit: 9/day }", Faults::default()).client(1);
     assert_ne!(client.request_id("api", ""), client.request_id("api", ""));

@@ -21,7 +21,7 @@ pub(super) struct OwnerDemand {
     pub(super) demand: Demand,
     pub(super) spec: LimitSpec,
     pub(super) scope: Scope,
-    /// Of a bucket's settlement, whose limit may have changed. It is sent as a further demand, which settles nothing.
+    /// Of a settlement, whose limit may have changed. It is sent as a further demand, which settles nothing.
     pub(super) current_limit: Option<LimitSpec>,
 }
 

@@ -244,7 +244,8 @@ pub(super) fn demands_for<M>(
     demands.collect()
 }
 
-/// The limit that a check would now send for the bucket that is settled under `settling`. `None` if the rules do not tell.
+/// The limit that a check would now send for the counter that is settled under `settling`. `None` if the rules do not tell,
+/// or if it is not needed: only a bucket's credit depends on it, and any further charge.
 fn current_limit(
     book: &RuleBook,
     domain: &Domain,
@@ -255,11 +256,17 @@ fn current_limit(
     let rule = domain.rules.iter().find(|rule| rule.name == part.rule)?;
     let matched = Rule::of_key(rule, key).filter(|matched| matched.fixed(0).is_none())?;
     let (limit, copy) = (with_commit_mode(rule, Limit::clone(matched.owner())), settling.region_copy());
-    let has_same_counter = matches!(limit.fresh(), State::Bucket(_))
+    let has_excess = matches!(settling.operation(), Operation::Settle { cost, .. } if cost > part.reserved);
+    let is_needed = match limit.fresh() {
+        State::Bucket(_) => has_excess || matches!(settling.fresh(), State::Bucket(_)),
+        State::Window(_) | State::Log(_) | State::Counter(_) => has_excess,
+        State::Queue(_) => false,
+    };
+    let has_same_counter = !rule.is_concurrency()
         && (rule.scope == Scope::Region) == part.region.is_some()
         && copy.is_none_or(|copy| Some(copy.consistency()) == rule.consistency(&limit));
     let limit = copy.into_iter().fold(limit.stored(), Limit::with_region_copy);
-    has_same_counter.then(|| LimitSpec {
+    (is_needed && has_same_counter).then(|| LimitSpec {
         tenant: rule.tenant,
         version: book.version,
         since: book.since_of(&domain.name, &matched),

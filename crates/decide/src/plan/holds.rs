@@ -8,7 +8,7 @@ use std::time::Duration;
 use leasehold_limit::check::{Answer, Source};
 use leasehold_limit::late::WhenLate;
 use leasehold_limit::rules::{OnUnavailable, Rule, Scope};
-use leasehold_limit::{Decision, State, TokenRequest};
+use leasehold_limit::{Decision, TokenRequest};
 use leasehold_model::Nanos;
 use leasehold_shard::{Demand, hold_key};
 
@@ -110,7 +110,7 @@ impl Plan {
                 kind,
                 is_late: decision.is_none(),
                 key: demand.key,
-                rule_key: matches!(limit.fresh(), State::Bucket(_)).then(rule_key).flatten(),
+                rule_key: (kind == Kind::Tokens).then(rule_key).flatten(),
                 hold: hold.get(),
                 reserved: position.cost,
                 usage_after,
