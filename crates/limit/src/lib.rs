@@ -21,7 +21,7 @@ pub mod rules;
 mod share;
 mod state;
 
-pub use algorithm::ConversionCause;
+pub use algorithm::{ConversionCause, DebtMerge};
 // For transfers between regions: credit that a small share has no room for yet, and the usage that may move.
 pub use algorithm::{Surplus, TransferableUsage};
 // For write-behind: when a rule's charges must commit, and how long the charge for a crash can last.

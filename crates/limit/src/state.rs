@@ -100,10 +100,10 @@ impl LogState {
         taken
     }
 
-    /// Moves the units of the oldest entry into the next one.
-    pub(crate) fn merge_oldest(&mut self) {
-        let units = self.take(0, u64::MAX);
-        if let Some((_, held)) = self.entries.front_mut() {
+    /// Moves the units of an entry into the next one.
+    pub(crate) fn merge_into_next(&mut self, index: usize) {
+        let units = self.take(index, u64::MAX);
+        if let Some((_, held)) = self.entries.get_mut(index) {
             let added = units.min(u64::MAX - *held);
             *held += added;
             self.sum += u128::from(added);

@@ -263,11 +263,11 @@ impl Shard {
         let out = self.ledger.charge_expired(item.key, limit, &mut state, at);
         let refund = if has_level_10 { Limit::roll_back } else { Limit::refund_with_leases };
         let returned = refund(limit, &mut state, at, item.cost, item.charged_at, out);
-        let counted = item.charged_at..limit.charge_expiry(item.cost, item.charged_at);
+        let limit = limit.clone();
         self.export_rollback(item, at);
         self.store_counter(item.key, id, state, at);
         if has_level_10 {
-            self.correct_lockouts(item.key, (item.cost, 0), &counted, at);
+            self.correct_lockouts(item.key, (item.cost, 0), (&limit, item.charged_at), at);
         }
         returned
     }

@@ -5,7 +5,7 @@
 
 mod lockouts;
 
-use leasehold_limit::{Algorithm, Decision, Limit, Operation, RetryAfter, State, TokenRequest};
+use leasehold_limit::{Algorithm, DebtMerge, Decision, Limit, Operation, RetryAfter, State, TokenRequest};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use smallvec::SmallVec;
@@ -385,7 +385,12 @@ impl<'a> Evaluator<'a> {
     fn change(&mut self, i: usize, demand: &Demand, operation: Operation) -> Decision {
         let (limit, at) = (&self.spec(self.touched[i].limit_ref).limit, self.at);
         let out = self.shard.ledger.outstanding(demand.key, at);
-        let decision = limit.perform(operation, self.owned_state(i), at, demand.ask, out);
+        let merge = if self.shard.replication.has_feature_level_10() {
+            DebtMerge::WithinSlot
+        } else {
+            DebtMerge::Oldest
+        };
+        let decision = limit.perform_with(merge, operation, self.owned_state(i), at, demand.ask, out);
         let touched = &mut self.touched[i];
         if operation.is_unconditional() {
             // No grant is noted: a counter without room must not keep the usage of the others from being recorded.

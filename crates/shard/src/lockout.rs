@@ -8,7 +8,7 @@
 //! per token of that charge is therefore *excused*: it starts no lockout, and is counted in a
 //! second such log.
 
-use std::ops::{Range, RangeBounds};
+use std::ops::RangeBounds;
 
 use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State};
 use leasehold_model::{Key, Nanos, Stamp};
@@ -135,20 +135,38 @@ impl Shard {
         );
     }
 
-    /// Corrects, here and at the peers, the shortfall of a lockout that began while a charge of `before` tokens `counted`, which are
+    /// Corrects, here and at the peers, the shortfall of a lockout that began while a charge of `before` tokens counted, which are
     /// now `after`.
     pub(crate) fn correct_lockouts(
         &mut self,
         counter: Key,
         (before, after): (u64, u64),
-        counted: &Range<Stamp>,
+        (limit, charged_at): (&Limit, Stamp),
         at: Stamp,
     ) {
+        let counted = &(charged_at..limit.charge_expiry(before, charged_at));
         for key in lockable_keys(counter) {
+            let (before, after) = self.weighted_at_lockout(key, (before, after), limit, charged_at);
             if before != after && self.correct_lockout(key, (before, after), counted, at) {
                 self.export_lockout_correction(key, (before, after), at);
             }
         }
+    }
+
+    /// What a charge's tokens counted as when the lockout of `key` began.
+    pub(crate) fn weighted_at_lockout(
+        &self,
+        key: Key,
+        (before, after): (u64, u64),
+        limit: &Limit,
+        charged_at: Stamp,
+    ) -> (u64, u64) {
+        let lockout = self.table.get(lockout_key(key));
+        let Some(State::Log(log)) = lockout.as_ref().map(|lockout| lockout.state.get()) else {
+            return (before, after);
+        };
+        let began = log.entries().back().map_or(charged_at, |&(began, _)| began);
+        (limit.weighted(before, charged_at, began), limit.weighted(after, charged_at, began))
     }
 
     /// Returns whether the lockout goes on with another shortfall. If none is left, it ends here and at the peers.

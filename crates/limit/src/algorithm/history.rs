@@ -7,9 +7,6 @@ use leasehold_model::{Nanos, Stamp};
 use super::{AlgorithmOps, Kind, with_algorithm};
 use crate::{Limit, Outstanding, State};
 
-/// A sliding log's period is divided into this many intervals. Charges in the same interval may be merged.
-const LOG_SLOTS: u64 = 16;
-
 impl Limit {
     /// Records a past charge at `at`, into debt if necessary, in addition to `out` leased units. A bucket that has
     /// changed since `charged_at` counts it from that change.
@@ -79,6 +76,14 @@ impl Limit {
         self.fresh_at(&state)
     }
 
+    /// What a charge that has not expired counts as at `at`, rounded up. Only a sliding counter gives it less weight as it ages.
+    #[must_use]
+    pub fn weighted(&self, units: u64, charged_at: Stamp, at: Stamp) -> u64 {
+        let Kind::SlidingCounter(counter) = self.kind() else { return units };
+        let left = self.charge_expiry(1, charged_at).since(at).0.min(counter.period);
+        u64::try_from((u128::from(units) * u128::from(left)).div_ceil(counter.period.into())).unwrap_or(units)
+    }
+
     /// Whether a charge may be moved from `earlier` to `later`, to merge it with another.
     #[must_use]
     pub fn merges(&self, earlier: Stamp, later: Stamp) -> bool {
@@ -87,10 +92,7 @@ impl Limit {
             Kind::Window(_) | Kind::SlidingCounter(_) => {
                 self.charge_expiry(1, earlier) == self.charge_expiry(1, later)
             }
-            Kind::Log(log) => {
-                let slot = log.period.0.div_ceil(LOG_SLOTS);
-                earlier.0 / slot == later.0 / slot
-            }
+            Kind::Log(log) => log.is_same_slot(earlier, later),
         }
     }
 

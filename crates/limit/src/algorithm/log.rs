@@ -12,6 +12,20 @@ use leasehold_model::{Nanos, Stamp};
 use super::{AlgorithmOps, TokenRange};
 use crate::{Decision, LogState, Outstanding, RetryAfter};
 
+/// A log's period is divided into this many slots. Charges in the same slot may be merged.
+const SLOTS: u64 = 16;
+
+/// How a sliding log in debt bounds its entries. The newest n fill the limit by themselves, so merging an older one into the next
+/// delays no admission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DebtMerge {
+    /// Only within a sixteenth of the period, which takes up to 16 more entries. A log of one token, such as a reservation's
+    /// hold, always has one entry.
+    WithinSlot,
+    /// Always the oldest, as replicas below feature level 10 do. Under steady reports its tokens never expire.
+    Oldest,
+}
+
 /// The parameters of a sliding log.
 #[derive(Clone, Copy)]
 pub(super) struct Log {
@@ -22,6 +36,25 @@ pub(super) struct Log {
 impl Log {
     fn expired(self, entry: Stamp, at: Stamp) -> bool {
         at.since(entry) >= self.period
+    }
+
+    pub(super) fn is_same_slot(self, earlier: Stamp, later: Stamp) -> bool {
+        let slot = self.period.0.div_ceil(SLOTS);
+        earlier.0 / slot == later.0 / slot
+    }
+
+    pub(super) fn charge_and_merge(self, state: &mut LogState, at: Stamp, cost: u64, merge: DebtMerge) {
+        self.charge(state, at, cost);
+        let entries = state.entries();
+        let excess = entries.len().saturating_sub(usize::try_from(self.n.max(1)).unwrap_or(usize::MAX));
+        let may_merge = |&index: &usize| {
+            merge == DebtMerge::Oldest
+                || self.n <= 1
+                || self.is_same_slot(entries[index].0, entries[index + 1].0)
+        };
+        if let Some(index) = (0..excess).find(may_merge) {
+            state.merge_into_next(index);
+        }
     }
 
     /// Entries that still count at `at`, oldest first.
@@ -137,13 +170,8 @@ impl AlgorithmOps for Log {
         }
     }
 
-    /// Keeps at most n entries by merging the oldest into the next. The newest n fill the limit by themselves, so the
-    /// merge delays no admission.
     fn charge_into_debt(&self, state: &mut LogState, at: Stamp, cost: u64) {
-        self.charge(state, at, cost);
-        if u64::try_from(state.entries().len()).is_ok_and(|entries| entries > self.n.max(1)) {
-            state.merge_oldest();
-        }
+        self.charge_and_merge(state, at, cost, DebtMerge::WithinSlot);
     }
 
     fn credit(&self, state: &mut LogState, _at: Stamp, mut units: u64, _out: u64) {

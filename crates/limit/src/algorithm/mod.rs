@@ -27,6 +27,7 @@ use leasehold_model::{Nanos, Stamp};
 use self::bucket::Bucket;
 use self::counter::Counter;
 pub use self::leases::ConversionCause;
+pub use self::log::DebtMerge;
 use self::log::Log;
 pub use self::movable::TransferableUsage;
 use self::parts::Rate;

@@ -6,7 +6,7 @@
 
 use leasehold_model::{Nanos, Stamp};
 
-use super::{AlgorithmOps, Kind, with_algorithm};
+use super::{AlgorithmOps, DebtMerge, Kind, with_algorithm};
 use crate::{Decision, Limit, Operation, Outstanding, RetryAfter, State, TokenRequest};
 
 impl Limit {
@@ -16,6 +16,19 @@ impl Limit {
     /// when refused, also if the cost was recorded.
     pub fn perform(
         &self,
+        operation: Operation,
+        state: &mut State,
+        at: Stamp,
+        ask: TokenRequest,
+        out: Outstanding<'_>,
+    ) -> Decision {
+        self.perform_with(DebtMerge::WithinSlot, operation, state, at, ask, out)
+    }
+
+    /// As [`Self::perform`], for a replica that must reach the same state as older ones.
+    pub fn perform_with(
+        &self,
+        merge: DebtMerge,
         operation: Operation,
         state: &mut State,
         at: Stamp,
@@ -88,11 +101,15 @@ impl Limit {
         if cost > 0 && (before.allowed || operation.is_unconditional()) {
             // `settle` advances the state to `at`.
             self.settle(state, at, out.units());
-            with_algorithm!(self, &mut *state, |algorithm, typed_state| algorithm.charge_into_debt(
-                typed_state,
-                at,
-                cost
-            ));
+            if let (Kind::Log(log), State::Log(typed_state)) = (self.kind(), &mut *state) {
+                log.charge_and_merge(typed_state, at, cost, merge);
+            } else {
+                with_algorithm!(self, &mut *state, |algorithm, typed_state| algorithm.charge_into_debt(
+                    typed_state,
+                    at,
+                    cost
+                ));
+            }
         }
         if before.allowed {
             allowed(cost, before.wait, peek(state))

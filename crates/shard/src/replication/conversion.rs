@@ -81,12 +81,7 @@ impl Shard {
             let cost = costs.fold(0, u64::saturating_add);
             if let Some(spec) = self.undo_conversion(RefundItem { key, cost, charged_at }, at) {
                 self.export(key, &spec, at, Change::Rollback { units: cost, charged_at });
-                self.correct_lockouts(
-                    key,
-                    (cost, 0),
-                    &(charged_at..spec.limit.charge_expiry(cost, charged_at)),
-                    at,
-                );
+                self.correct_lockouts(key, (cost, 0), (&spec.limit, charged_at), at);
                 restored.push(key);
             }
         }

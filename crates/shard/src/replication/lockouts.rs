@@ -51,7 +51,8 @@ impl Shard {
         for key in lockable_keys(*key) {
             if self.is_own_lockout(key) {
                 let counted = applies_from..spec.limit.charge_expiry(before.max(after), charged_at);
-                self.correct_lockout(key, (before, after), &counted, at);
+                let weighted = self.weighted_at_lockout(key, (before, after), &spec.limit, charged_at);
+                self.correct_lockout(key, weighted, &counted, at);
             }
         }
     }

@@ -56,7 +56,7 @@ impl Demand {
     }
 }
 
-/// Whether a settling demand only states its bucket's current limit.
+/// Whether a settling demand only states its counter's current limit.
 fn is_current_limit(demand: &Demand, spec: &LimitSpec) -> bool {
     demand.ask.is_peek() && spec.version > RulesVersion(0)
 }
@@ -109,7 +109,7 @@ impl Shard {
 
     /// Applies a demand that settles or renews. Any other is ignored.
     ///
-    /// Its limit is the reservation's. One of `all` demands may have the bucket's current limit, and no tokens.
+    /// Its limit is the reservation's. One of `all` demands may have the counter's current limit, and no tokens.
     pub(crate) fn apply_to_reservation(
         &mut self,
         limits: &[LimitSpec],
@@ -143,8 +143,7 @@ impl Shard {
                 self.release(demand, (&spec, current), unused, charged_at, at);
             }
             if !self.was_reset_since(key, charged_at) {
-                let counted = charged_at..spec.limit.charge_expiry(estimate, charged_at);
-                self.correct_lockouts(key, (estimate, cost), &counted, at);
+                self.correct_lockouts(key, (estimate, cost), (&spec.limit, charged_at), at);
             }
         } else {
             self.release(demand, (&spec, None), 1, charged_at, at);

@@ -149,6 +149,22 @@ fn endless_reports_overflow_nothing_and_keep_a_log_within_its_limit() {
 }
 
 #[test]
+fn steady_reports_beyond_a_logs_limit_expire_from_feature_level_10() {
+    for (shard, expected) in
+        [(Shard::standalone(Bounds::default()), 60..=64), (Shard::new(Bounds::default()), 600..=600)]
+    {
+        let mut bench = Bench { shard, ..Bench::new(operations(&spec(Algorithm::SlidingLog, 3))) };
+        for second in 0..600 {
+            perform(&mut bench, secs(second), REPORT, 1);
+        }
+        let Some((_, State::Log(log))) = bench.shard.counter(key(1)) else { panic!("no log") };
+        assert!(expected.contains(&log.entries().iter().map(|(_, units)| units).sum::<u64>()), "{log:?}");
+        assert!(log.entries().len() <= 3 + 16, "{log:?}");
+        assert_eq!(blocked_for(&mut bench, secs(599)), secs(58));
+    }
+}
+
+#[test]
 fn a_full_domain_still_records_usage_on_the_counters_it_has() {
     let bounds = Bounds { keys_per_tenant_max: 1, ..Bounds::default() };
     let mut bench = Bench::within(bounds, operations(&bucket(10)));

@@ -311,3 +311,24 @@ fn a_reset_ends_the_lockout_of_a_region_whose_clock_is_ahead() {
         peers.assert_locked_once_healed(false);
     });
 }
+
+#[test]
+fn a_sliding_counters_earlier_window_shortens_a_lockout_only_by_its_weight() {
+    for (refused, true_cost, is_locked) in [(5, Some(5), true), (5, None, true), (1, Some(5), false)] {
+        for region in [0, 1] {
+            let limit = limit(Algorithm::SlidingCounter, 10, 100).with_block_for(HOUR);
+            let mut peers = Peers::new(3, limit, Consistency::Eventual);
+            let reservation = peers.open(0, 10);
+            peers.heal();
+            // The reservation now counts as two tokens.
+            peers.at = Stamp::ZERO.after(Nanos::from_secs(178));
+            peers.enter(region);
+            peers.check(region, 8);
+            peers.lock(region, refused);
+
+            peers.close(reservation, true_cost);
+
+            peers.assert_locked_once_healed(is_locked);
+        }
+    }
+}
