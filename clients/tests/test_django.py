@@ -39,6 +39,7 @@ class Site:
         with override_settings(MIDDLEWARE=middleware, LEASEHOLD=options, VIEW=view):
             self.handler.load_middleware()
             response = self.handler.get_response(RequestFactory().get("/"))
+        self.body = b"".join(response)
         response.close()
         return response.status_code
 
@@ -92,6 +93,16 @@ def test_a_response_that_a_view_closes_does_not_end_its_request(site: Site) -> N
 
     assert site.get([LIMITER], view, count_if={"*": lambda status: status < 500}) == 503
     assert site.used() == [0, 0]
+
+
+def test_a_response_that_a_stream_closes_does_not_release_its_slot(site: Site) -> None:
+    def content() -> Iterator[str]:
+        for _ in range(2):
+            HttpResponse().close()
+            yield str(site.used())
+
+    site.get([LIMITER], lambda _: StreamingHttpResponse(content()))
+    assert (site.body, site.used()) == (b"[1, 1][1, 1]", [1, 0])
 
 
 def test_stacked_limiters_each_charge_once(site: Site) -> None:

@@ -301,7 +301,7 @@ class AsyncClient(BaseClient):
         await self._run(self._call("reset", attributes, rule=rule))
 
     async def aclose(self) -> None:
-        """Waits up to `timeout` for holds to be settled, then stops retrying and closes the idle connections."""
+        """Waits up to `timeout` for holds to be settled, then starts no retry and closes this loop's connections."""
         await self._run(self._close())
         for pool in self._pools.values():
             await pool.close()

@@ -33,7 +33,7 @@ class RateLimitMiddleware:
         # A request has its thread to itself, under ASGI too. The signal also covers a response that is never sent.
         # A threading.local from before gevent's patching would be shared by all greenlets.
         self._open = WeakKeyDictionary[threading.Thread, list[tuple[HttpRequest, Admission]]]()
-        # Closing any response sends that signal, even inside a view.
+        # Closing any response sends that signal, even inside a view or a stream.
         self._running: set[HttpRequest] = set()
         request_finished.connect(self._request_finished)
 
@@ -59,7 +59,7 @@ class RateLimitMiddleware:
             for name, value in admission.headers_to_set(response.items()).items():
                 response[name] = value
             if admission.hold and isinstance(response, StreamingHttpResponse):
-                self._finish_after_stream(admission, response)
+                self._finish_after_stream(request, admission, response)
             else:
                 self._finish(admission)
         return response
@@ -84,13 +84,18 @@ class RateLimitMiddleware:
             self._open[thread] = [(request, admission), *(one for one in self._open.get(thread, ()) if one[1].hold)]
         return admission
 
-    def _finish_after_stream(self, admission: Admission, response: StreamingHttpResponse) -> None:
+    def _finish_after_stream(self, request: HttpRequest, admission: Admission, response: StreamingHttpResponse) -> None:
         """Under ASGI, Django sends no signal if a stream raises."""
 
         def stream(content: Iterable[bytes]) -> Iterator[bytes]:
             try:
-                yield from content
+                self._running.add(request)
+                for chunk in content:
+                    self._running.discard(request)
+                    yield chunk
+                    self._running.add(request)
             finally:
+                self._running.discard(request)
                 self._finish(admission)
 
         async def async_stream(content: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
