@@ -266,6 +266,9 @@ async fn a_process_that_awaits_its_first_rules_is_healthy_but_not_ready() {
     {
         assert_eq!(Http::new(service.http).get(path).await.status, status, "{path}");
     }
+    let mut client = HealthClient::new(crate::clients::channel(waiting.grpc).await);
+    let health = client.check(HealthCheckRequest::default()).await.unwrap();
+    assert_eq!(health.into_inner().status(), ServingStatus::Serving);
 }
 
 #[tokio::test]

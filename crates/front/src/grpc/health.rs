@@ -1,4 +1,4 @@
-//! `grpc.health.v1`: reports `SERVING` while the process is ready.
+//! `grpc.health.v1`: reports `SERVING` while the process is ready, and for envoyproxy/ratelimit's probes also while it awaits rules.
 //!
 //! A watch polls readiness every [`WATCH_PERIOD`]. Its stream ends when the process stops being ready or drains, so that a drain
 //! does not wait for watchers.
@@ -64,8 +64,11 @@ struct Probe<D> {
 
 impl<D: Decider> Probe<D> {
     fn readiness(&self) -> Readiness {
+        let is_emulated = emulation::options(&self.extensions).is_some();
         match self.decider.readiness() {
-            Readiness::NotReady(reason) if reason != Readiness::AWAITING_RULES => Readiness::NotReady(reason),
+            Readiness::NotReady(reason) if !is_emulated || reason != Readiness::AWAITING_RULES => {
+                Readiness::NotReady(reason)
+            }
             // As in envoyproxy/ratelimit, only a named service needs rules.
             Readiness::Ready | Readiness::NotReady(_) => {
                 if self.names_service && emulation::lacks_required_rules(&self.extensions) {
