@@ -77,10 +77,10 @@ impl Shard {
             let (charges, expiry) = (limit.charges(state, at, out.units()), limit.charge_expiry(1, usage.at));
             let (older, newer) = charges
                 .split_at(charges.partition_point(|&(date, _)| limit.charge_expiry(1, date) <= expiry));
-            // A backlog may have merged the charge into a later one, and a full log merges its oldest entry into the next.
-            let is_full = matches!(state, State::Log(_)) && charges.len() as u64 >= limit.n();
+            // A backlog may have merged the charge into a later one, and a log of one token has only one entry.
+            let has_one_entry = matches!(state, State::Log(_)) && limit.n() <= 1;
             let latest =
-                charges.first().filter(|_| is_full).map_or(latest, |&(oldest, _)| latest.max(oldest));
+                charges.first().filter(|_| has_one_entry).map_or(latest, |&(oldest, _)| latest.max(oldest));
             let newer = newer.iter().take_while(|&&(date, _)| date <= latest || limit.merges(latest, date));
             let mut rest = usage.units;
             for &(date, _) in older.iter().rev().chain(newer) {

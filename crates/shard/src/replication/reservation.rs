@@ -20,7 +20,7 @@ use crate::{Acquired, Demand, LimitSpec, Refund, RefundItem, Shard};
 
 /// Derives the key of the log of a bucket's recent credits.
 const CREDITS_SALT: u64 = u64::from_be_bytes(*b"credited");
-/// Entries of that log. Beyond, the oldest are dated later, which can only reduce a credit.
+/// The exact entries of that log. Older ones can be dated later, which can only reduce a credit.
 const CREDITS_MAX: u64 = 128;
 
 /// The lowest bits of a key's high half, which a hold shares with its counter.
