@@ -101,10 +101,13 @@ impl Reservation {
         &self.domain
     }
 
-    /// How long its concurrency slots last after it was made or renewed. `None` if it has none.
+    /// How long its concurrency slots last after it was made or renewed. `None` if it has none. A shadow rule counts only
+    /// if no enforced one has a slot, because callers stop their work after this time without a renewal.
     #[must_use]
     pub fn slot_ttl(&self) -> Option<Nanos> {
-        self.parts.iter().filter(|part| part.is_slot()).map(|part| part.limit.period()).min()
+        let shortest =
+            |kind| self.parts.iter().filter(|part| part.kind == kind).map(|part| part.limit.period()).min();
+        shortest(Kind::Slot).or_else(|| shortest(Kind::ShadowSlot))
     }
 
     /// Whether it has a slot under a rule that is not a shadow rule.

@@ -214,10 +214,13 @@ async fn a_guard_tells_when_its_slot_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn a_shadow_rules_slot_is_never_lost() {
-    let world = World::new("  - { name: one, per: [user], concurrency: 1, shadow: true }", Faults::default());
-    let slot = hold_slot(&world.client(1)).await;
-    world.owner.set(|faults| faults.away = true);
-    assert!(timeout(Duration::from_secs(95), slot.lost()).await.is_err());
+    let shadow = "  - { name: one, per: [user], concurrency: 1, shadow: true }\n";
+    for enforced in ["", "  - { name: two, per: [user], concurrency: 1, reservation_ttl: 1h }"] {
+        let world = World::new(&format!("{shadow}{enforced}"), Faults::default());
+        let slot = hold_slot(&world.client(1)).await;
+        world.owner.set(|faults| faults.away = true);
+        assert!(timeout(Duration::from_secs(95), slot.lost()).await.is_err(), "{enforced}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -263,6 +263,7 @@ fn current_limit(
         State::Queue(_) => false,
     };
     let has_same_counter = !rule.is_concurrency()
+        && settling.region_share().is_none()
         && (rule.scope == Scope::Region) == part.region.is_some()
         && copy.is_none_or(|copy| Some(copy.consistency()) == rule.consistency(&limit));
     let limit = copy.into_iter().fold(limit.stored(), Limit::with_region_copy);
