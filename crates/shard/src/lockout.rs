@@ -8,8 +8,6 @@
 //! per token of that charge is therefore *excused*: it starts no lockout, and is counted in a
 //! second such log.
 
-use std::ops::RangeBounds;
-
 use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State};
 use leasehold_model::{Key, Nanos, Stamp};
 
@@ -144,46 +142,29 @@ impl Shard {
         (limit, charged_at): (&Limit, Stamp),
         at: Stamp,
     ) {
-        let counted = &(charged_at..limit.charge_expiry(before, charged_at));
+        let counted = charged_at..limit.charge_expiry(before, charged_at);
         for key in lockable_keys(counter) {
-            let (before, after) = self.weighted_at_lockout(key, (before, after), limit, charged_at);
-            if before != after && self.correct_lockout(key, (before, after), counted, at) {
+            let Some(began) = self.lockout_start(key).filter(|began| counted.contains(began)) else {
+                continue;
+            };
+            let [before, after] = [before, after].map(|units| limit.weighted(units, charged_at, began));
+            if before != after && self.correct_lockout(key, (before, after), at) {
                 self.export_lockout_correction(key, (before, after), at);
             }
         }
     }
 
-    /// What a charge's tokens counted as when the lockout of `key` began.
-    pub(crate) fn weighted_at_lockout(
-        &self,
-        key: Key,
-        (before, after): (u64, u64),
-        limit: &Limit,
-        charged_at: Stamp,
-    ) -> (u64, u64) {
-        let lockout = self.table.get(lockout_key(key));
-        let Some(State::Log(log)) = lockout.as_ref().map(|lockout| lockout.state.get()) else {
-            return (before, after);
-        };
-        let began = log.entries().back().map_or(charged_at, |&(began, _)| began);
-        (limit.weighted(before, charged_at, began), limit.weighted(after, charged_at, began))
+    /// When the stored lockout of `key` began.
+    pub(crate) fn lockout_start(&self, key: Key) -> Option<Stamp> {
+        let lockout = self.table.get(lockout_key(key))?;
+        Some(start_and_shortfall(lockout.state.get())?.0)
     }
 
     /// Returns whether the lockout goes on with another shortfall. If none is left, it ends here and at the peers.
-    pub(crate) fn correct_lockout(
-        &mut self,
-        key: Key,
-        (before, after): (u64, u64),
-        counted: &impl RangeBounds<Stamp>,
-        at: Stamp,
-    ) -> bool {
+    pub(crate) fn correct_lockout(&mut self, key: Key, (before, after): (u64, u64), at: Stamp) -> bool {
         let Some(lockout) = self.table.get(lockout_key(key)) else { return false };
         let (id, mut state) = (lockout.limit, lockout.state.into_owned());
-        let State::Log(log) = &state else { return false };
-        let Some(&(began, shortfall)) = log.entries().back().filter(|(began, _)| counted.contains(began))
-        else {
-            return false;
-        };
+        let Some((began, shortfall)) = start_and_shortfall(&state) else { return false };
         let limit = &self.limits.get(id).spec.limit;
         if after >= before {
             limit.record_past(&mut state, at, after - before, began, 0);
@@ -209,6 +190,11 @@ impl Shard {
             self.limits.release(id);
         }
     }
+}
+
+fn start_and_shortfall(lockout: &State) -> Option<(Stamp, u64)> {
+    let State::Log(log) = lockout else { return None };
+    log.entries().back().copied()
 }
 
 /// The decision of a counter that is locked out for `left` more.

@@ -172,8 +172,9 @@ impl Shard {
             }
             // The origin has counted the charge or credit itself.
             Change::LockoutCorrection { .. } if self.is_own_lockout(key) => {}
+            Change::LockoutCorrection { .. } if self.lockout_start(key) > Some(event.at) => {}
             &Change::LockoutCorrection { before, after } => {
-                self.correct_lockout(key, (before, after), &(..=event.at), at);
+                self.correct_lockout(key, (before, after), at);
             }
             Change::Claim { .. } => {}
             // A peer's reply is cached for retries that come here. `effects` are its charges and refunds.

@@ -5,7 +5,6 @@
 //!
 //! Invariant: a region counts either a peer's credit or the correction for it, never both.
 
-use leasehold_limit::State;
 use leasehold_model::{Key, Stamp};
 
 use super::event::{Change, Event};
@@ -49,10 +48,12 @@ impl Shard {
             return;
         }
         for key in lockable_keys(*key) {
-            if self.is_own_lockout(key) {
-                let counted = applies_from..spec.limit.charge_expiry(before.max(after), charged_at);
-                let weighted = self.weighted_at_lockout(key, (before, after), &spec.limit, charged_at);
-                self.correct_lockout(key, weighted, &counted, at);
+            if let Some(began) = self.lockout_start(key)
+                && self.is_own_lockout(key)
+                && (applies_from..spec.limit.charge_expiry(before.max(after), charged_at)).contains(&began)
+            {
+                let weighted = |units| spec.limit.weighted(units, charged_at, began);
+                self.correct_lockout(key, (weighted(before), weighted(after)), at);
             }
         }
     }
@@ -73,12 +74,6 @@ impl Shard {
     pub(super) fn has_later_lockout(&self, from: usize, unlock: &Event) -> bool {
         let was_seen = self.is_own_lockout(unlock.key) && !self.has_unacknowledged_lockout(from, unlock);
         self.lockout_start(unlock.key) > Some(if was_seen { unlock.at.after(BEHIND_MAX) } else { unlock.at })
-    }
-
-    fn lockout_start(&self, key: Key) -> Option<Stamp> {
-        let lockout = self.table.get(lockout_key(key))?;
-        let State::Log(log) = lockout.state.get() else { return None };
-        log.entries().back().map(|&(began, _)| began)
     }
 
     /// A lockout keeps the region of the copy that refused.
