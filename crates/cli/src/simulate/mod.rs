@@ -8,7 +8,7 @@ pub(crate) mod events;
 pub(crate) mod policy;
 pub(crate) mod svg;
 
-use leasehold_limit::{Limit, State, TokenRequest};
+use leasehold_limit::{ConversionCause, Limit, Outstanding, State, TokenRequest};
 use leasehold_model::{MonotonicTime, Stamp};
 
 use answer::{Answer, AnsweredEvent};
@@ -51,7 +51,7 @@ impl Counter {
 
     fn set_policy(&mut self, at: Stamp, limit: &Limit) -> Answer {
         let at = self.clock.advance(at);
-        limit.carry_over(&self.limit, &mut self.state, at);
+        limit.convert(&self.limit, ConversionCause::Rules, &mut self.state, at, Outstanding::NONE);
         self.limit = limit.clone();
         Answer::PolicySet
     }

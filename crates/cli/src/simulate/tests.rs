@@ -145,3 +145,18 @@ fn rates_are_read_as_rules_write_them() {
         check_rate(wrong, None);
     }
 }
+
+#[test]
+fn a_logs_longer_period_does_not_count_expired_usage_again() {
+    let second = 1_000_000_000_u64;
+    let log =
+        |seconds: u64| serde_json::json!({ "algorithm": "sliding_log", "n": 10, "p": seconds * second });
+    let events = serde_json::json!([
+        { "t_ns": second, "cost": 6 },
+        { "t_ns": 50 * second, "cost": 1 },
+        { "t_ns": 70 * second, "set_policy": log(3_600) },
+        { "t_ns": 71 * second, "cost": 9, "expect": { "allowed": true, "remaining": 0 } },
+    ]);
+
+    assert_eq!(check_case(&serde_json::json!({ "policy": log(60), "events": events })), 2);
+}
