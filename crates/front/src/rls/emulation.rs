@@ -131,11 +131,6 @@ impl Handler for Emulation {
         if matches!(request.uri().path(), "/healthcheck" | "/ready") {
             return self.healthcheck().into_response().map(Either::Right);
         }
-        if request.uri().path() == "/readyz" && (self.shared.backend.rules)().version.0 == 0 {
-            return (StatusCode::SERVICE_UNAVAILABLE, "not ready: the rules are not known yet\n")
-                .into_response()
-                .map(Either::Right);
-        }
         if !is_rls && !OTHER_PATHS.contains(&request.uri().path()) {
             return StatusCode::NOT_FOUND.into_response().map(Either::Right);
         }
