@@ -12,10 +12,10 @@ use leasehold_front::{Admin, AdminError, DomainStatus, RulesStatus, Status};
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleError, UPLOADED_FILE_NAME, parse};
 use leasehold_model::{RulesVersion, ShardId};
+use leasehold_platform::wall_time;
 use leasehold_service::read_top_keys;
 use tokio::sync::watch;
 
-use crate::clock;
 use crate::core::SharedState;
 
 fn node_only() -> AdminError {
@@ -107,7 +107,7 @@ impl Admin for SharedState {
         Overview {
             name: String::new(),
             role: ProcessRole::Edge,
-            now: clock::wall(),
+            now: wall_time(),
             rules_version: self.book().map_or(RulesVersion(0), |book| book.version),
             status: self.status().await,
             nodes: Vec::new(),

@@ -15,14 +15,15 @@ use leasehold_identity::{Credentials, Name};
 use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos};
+use leasehold_platform::wall_time;
 use leasehold_service::decisions::Reported;
 use leasehold_service::metrics::{Metrics, RuleMeters};
 use leasehold_service::{EventLog, KeyLimitLog, ReadinessGate, TrafficLog};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::OwnRules;
 use crate::startup_rules::{StartupRules, write_cache};
-use crate::{OwnRules, clock};
 
 /// The most counters that one request may charge. More are rejected as invalid, as on a node.
 const DEMANDS_MAX: usize = 256;
@@ -107,7 +108,7 @@ impl SharedState {
             own_rules_without_cluster_keys: ArcSwapOption::empty(),
         };
         let engine = Engine::new(host, Arc::clone(&authority), DEMANDS_MAX);
-        let (events, traffic) = (Arc::new(EventLog::new(clock::wall())), TrafficLog::default());
+        let (events, traffic) = (Arc::new(EventLog::new(wall_time())), TrafficLog::default());
         Self {
             stream,
             authority,

@@ -16,6 +16,7 @@ use leasehold_front::{
     admin_router,
 };
 use leasehold_identity::{Credentials, Domains, Role};
+use leasehold_platform::wall_time;
 use leasehold_service::listeners::{
     self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener, SETTLEMENTS_TIMEOUT,
 };
@@ -27,12 +28,12 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::OwnRules;
 use crate::config::Config;
 use crate::core::SharedState;
 use crate::events::record_events;
 use crate::metrics::metrics;
 use crate::startup_rules::StartupRules;
-use crate::{OwnRules, clock};
 
 /// The least time allowed for closing the stream after the leases are returned.
 const STREAM_CLOSE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -148,7 +149,7 @@ impl Edge {
             Arc::new(LeaseAuthority::start(Arc::new(stream.clone()), Arc::new(SystemClock), settings));
         let metrics = Arc::new(metrics(&authority));
         let credentials_watcher =
-            Watch::new(security.clone(), metrics.certificates(), Arc::new(clock::epoch_seconds));
+            Watch::new(security.clone(), metrics.certificates(), Arc::new(|| wall_time().epoch_seconds()));
         let (credentials, own_rules) = (security.credentials.clone(), options.own_rules);
         let core = Arc::new(SharedState::new(
             stream,
@@ -166,7 +167,7 @@ impl Edge {
             leasehold_task::spawn(Arc::clone(&core).apply_rules(config.rules.cache.clone(), stop.clone()));
         leasehold_task::spawn(credentials_watcher.run(stop.clone()));
         let http = || {
-            let unix_clock = Arc::new(clock::epoch_seconds);
+            let unix_clock = Arc::new(|| wall_time().epoch_seconds());
             listeners::http_config(&config.http, &config.authorize, &config.addresses, unix_clock)
         };
         // The `intake` section bounds the connections and requests of clients.
@@ -262,7 +263,7 @@ impl Edge {
     pub async fn drain(self) -> bool {
         tracing::info!(seconds = self.drain_timeout.as_secs(), "draining");
         let text = "this sidecar is stopping: it finishes requests in flight and returns its leases";
-        self.core.events.record(clock::wall(), NewEvent::new(EventKind::Draining, text));
+        self.core.events.record(wall_time(), NewEvent::new(EventKind::Draining, text));
         self.report_draining();
         let timeout = self.drain_timeout.saturating_add(CLOSE_GRACE);
         let deadline = Instant::now() + self.drain_timeout;

@@ -7,12 +7,12 @@ use leasehold_client::{Clock as _, SystemClock};
 use leasehold_decide::{Decider as _, Readiness};
 use leasehold_front::events::EventKind;
 use leasehold_model::RulesVersion;
+use leasehold_platform::wall_time;
 use leasehold_service::decisions::Reported;
 use leasehold_service::{FallbackWatch, NewEvent};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
 use crate::core::SharedState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,7 +31,7 @@ struct LastState {
 /// Records until stopped.
 pub(crate) async fn record_events(core: Arc<SharedState>, stop: CancellationToken) {
     let text = format!("leasehold {} started as a sidecar", env!("CARGO_PKG_VERSION"));
-    core.events.record(clock::wall(), NewEvent::new(EventKind::Started, text));
+    core.events.record(wall_time(), NewEvent::new(EventKind::Started, text));
     let mut last = LastState::default();
     // The decision counts that the node has been sent.
     let mut reported = Reported::default();
@@ -50,7 +50,7 @@ pub(crate) async fn record_events(core: Arc<SharedState>, stop: CancellationToke
             last.readiness(core.readiness()),
             last.fallback.poll(core.metrics.degraded(), SystemClock.boot()),
         ];
-        events.into_iter().flatten().for_each(|event| core.events.record(clock::wall(), event));
+        events.into_iter().flatten().for_each(|event| core.events.record(wall_time(), event));
     }
 }
 

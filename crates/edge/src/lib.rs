@@ -4,7 +4,6 @@
 //! owners, and returns them at shutdown.
 
 mod admin;
-mod clock;
 pub mod config;
 mod core;
 mod edge;

@@ -26,6 +26,14 @@ impl BootTime {
     }
 }
 
+impl WallTime {
+    /// Whole seconds since the Unix epoch.
+    #[must_use]
+    pub const fn epoch_seconds(self) -> u64 {
+        self.0 / 1_000_000_000
+    }
+}
+
 /// A length of time in nanoseconds. Saturates at about 584 years.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Nanos(pub u64);

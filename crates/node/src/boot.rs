@@ -207,7 +207,7 @@ pub(crate) fn http_config(config: &Config) -> front::HttpConfig {
 
 /// A function that returns the Unix time in seconds.
 pub(crate) fn unix_clock() -> Arc<dyn Fn() -> u64 + Send + Sync> {
-    Arc::new(|| clock::wall().0 / 1_000_000_000)
+    Arc::new(|| clock::wall().epoch_seconds())
 }
 
 #[cfg(test)]

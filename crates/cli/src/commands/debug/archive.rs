@@ -54,7 +54,7 @@ impl Bundle {
 /// An encoding error. Nothing is written to disk.
 pub(super) fn pack(bundle: &Bundle) -> io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
-    let written_at = leasehold_node::clock::wall().0 / 1_000_000_000;
+    let written_at = leasehold_node::clock::wall().epoch_seconds();
     for file in &bundle.files {
         let mut header = tar::Header::new_gnu();
         header.set_size(u64::try_from(file.bytes.len()).unwrap_or(u64::MAX));

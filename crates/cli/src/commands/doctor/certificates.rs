@@ -54,7 +54,7 @@ pub(super) async fn examine(config: &ProcessConfig, findings: &mut Findings) -> 
     if let Some(name) = credentials.name() {
         check_identity(&name, &expected, findings);
     }
-    let now = clock::wall().0 / 1_000_000_000;
+    let now = clock::wall().epoch_seconds();
     if let Some(expiry) = credentials.not_after() {
         check_expiry("the certificate", expiry, now, findings);
     }

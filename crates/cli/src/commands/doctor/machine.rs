@@ -20,7 +20,7 @@ const EARLIEST_UNIX_SECS: u64 = 1_735_689_600;
 /// Checks the local clock. Skew is checked with the peers.
 pub(super) fn clock(findings: &mut Findings) {
     let source = fs::read_to_string(CLOCK_SOURCE).ok();
-    check_clock(source.as_deref().map(str::trim), clock::wall().0 / 1_000_000_000, findings);
+    check_clock(source.as_deref().map(str::trim), clock::wall().epoch_seconds(), findings);
 }
 
 pub(super) fn check_clock(source: Option<&str>, unix_secs: u64, findings: &mut Findings) {

@@ -205,7 +205,7 @@ async fn certificates(yaml: &str) -> Vec<String> {
 #[tokio::test]
 async fn certificates_are_checked_for_identity_expiry_and_chain() {
     let folder = tempfile::tempdir().unwrap();
-    let now = leasehold_node::clock::wall().0 / 1_000_000_000;
+    let now = leasehold_node::clock::wall().epoch_seconds();
     let validity = |days| Validity { now, days };
     let (ca, other) = (issue::ca("prod", validity(100)).unwrap(), issue::ca("prod", validity(100)).unwrap());
     let good = certificates(&with_tls(&folder, &ca, &ca, Role::Node, validity(90))).await;

@@ -16,7 +16,7 @@ const EXPIRES_IN_SECONDS: u64 = 8;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn now() -> u64 {
-    SystemClock.wall().0 / 1_000_000_000
+    SystemClock.wall().epoch_seconds()
 }
 
 /// A node with a one-day certificate issued at the given time.
