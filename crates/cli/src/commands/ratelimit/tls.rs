@@ -8,7 +8,7 @@ use leasehold_identity::{HostAcceptor, HostConnector, Part, Pem, PemError};
 use leasehold_node::clock;
 use leasehold_service::files::read_text;
 use leasehold_service::metrics::CertificateMeters;
-use leasehold_service::security::{CertificateFiles, Watch, handshake_logger};
+use leasehold_service::security::{CertificateFiles, CertificateWatch, handshake_logger};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -41,8 +41,10 @@ impl TlsFiles {
         let acceptor = HostAcceptor::new(&pem, self.peer_name.clone(), handshake_logger(meters.clone()));
         let acceptor = Arc::new(acceptor.map_err(|error| self.explain(&error))?);
         let certificate = Arc::new(ListenerCertificate { files: self, acceptor: Arc::clone(&acceptor) });
-        let unix_clock = Arc::new(|| clock::wall().0 / 1_000_000_000);
-        tasks.spawn(Watch::of_listener(certificate, pem, meters, unix_clock).run(CancellationToken::new()));
+        let unix_clock = Arc::new(|| clock::wall().epoch_seconds());
+        tasks.spawn(
+            CertificateWatch::of_listener(certificate, pem, meters, unix_clock).run(CancellationToken::new()),
+        );
         Ok(acceptor)
     }
 
@@ -111,7 +113,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_listener_keeps_its_certificate_if_the_new_one_is_not_valid_now() {
-        let (folder, now) = (tempfile::tempdir().unwrap(), clock::wall().0 / 1_000_000_000);
+        let (folder, now) = (tempfile::tempdir().unwrap(), clock::wall().epoch_seconds());
         let ca = ca("prod", Validity { now, days: 100 }).unwrap();
         let write = |now, days| {
             let name = "leasehold://prod/node/n".parse().unwrap();
