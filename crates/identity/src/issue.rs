@@ -13,7 +13,7 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::verify::{has_public_key, host_names, uri_of};
+use crate::verify::{has_public_key, host_names, parse_certificate, uri_of};
 use crate::{Name, is_name};
 
 /// Certificates are backdated to tolerate clock skew.
@@ -113,7 +113,8 @@ pub fn issue(
     if addresses.len() > ADDRESSES_MAX {
         return Err(IssueError::TooMany(addresses.len()));
     }
-    let issuer = issuer(ca)?;
+    let (ca_certificate, ca_key) = signing_pair(ca)?;
+    let issuer = Issuer::from_ca_cert_der(&ca_certificate, ca_key).map_err(unusable_ca)?;
     let mut params = params(&name.display_name(), validity);
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -131,15 +132,24 @@ pub fn issue(
     Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
+/// When the CA's certificate expires, in seconds since the Unix epoch. `None` if the CA cannot be used.
+#[must_use]
+pub fn ca_not_after(ca: &Issued) -> Option<u64> {
+    Some(parse_certificate(&signing_pair(ca).ok()?.0)?.not_after)
+}
+
+fn unusable_ca(error: impl fmt::Display) -> IssueError {
+    IssueError::Ca(error.to_string())
+}
+
 /// Pairs the CA's key with its certificate. While a CA is being replaced, that is one of several.
-fn issuer(ca: &Issued) -> Result<Issuer<'static, KeyPair>, IssueError> {
-    let unusable = |error: rcgen::Error| IssueError::Ca(error.to_string());
-    let key = KeyPair::from_pem(&ca.key).map_err(unusable)?;
+fn signing_pair(ca: &Issued) -> Result<(CertificateDer<'static>, KeyPair), IssueError> {
+    let key = KeyPair::from_pem(&ca.key).map_err(unusable_ca)?;
     let certificate = CertificateDer::pem_slice_iter(ca.certificate.as_bytes())
         .map_while(Result::ok)
         .find(|certificate| has_public_key(certificate, key.public_key_raw()))
-        .ok_or_else(|| IssueError::Ca("the key belongs to none of the certificates".to_owned()))?;
-    Issuer::from_ca_cert_der(&certificate, key).map_err(unusable)
+        .ok_or_else(|| unusable_ca("the key belongs to none of the certificates"))?;
+    Ok((certificate, key))
 }
 
 fn params(common_name: &str, validity: Validity) -> CertificateParams {

@@ -132,8 +132,12 @@ fn issue(args: &IssueArgs, format: Format) -> Result<Outcome, Failure> {
         // A process loads the renewed certificate at once, and its clients would refuse one without their names.
         addresses = issue::addresses_of(&read_text(&certificate, PEM_BYTES_MAX).unwrap_or_default());
     }
-    let issued = issue::issue(&ca, &name, &addresses, validity(args.days)).map_err(Failure::usage)?;
+    let validity = validity(args.days);
+    let issued = issue::issue(&ca, &name, &addresses, validity).map_err(Failure::usage)?;
     write(&args.dir, [(&certificate, &issued.certificate), (&key, &issued.key)], args.force)?;
+    if let Some(warning) = ca_expiry_warning(&ca, validity) {
+        output::note(format!("warning: {warning}"));
+    }
     let what = match name.role {
         Role::Edge => format!("{}, which may spend {}", name.display_name(), name.domains),
         Role::Node | Role::Admin | Role::Observer => name.display_name(),
@@ -148,6 +152,20 @@ fn issue(args: &IssueArgs, format: Format) -> Result<Outcome, Failure> {
         &next_step(&name, &args.dir, &certificate, &key),
     );
     Ok(Outcome::Done)
+}
+
+/// Some if the CA expires a day or more before a certificate with this validity.
+fn ca_expiry_warning(ca: &Issued, Validity { now, days }: Validity) -> Option<String> {
+    let days_left = issue::ca_not_after(ca)?.saturating_sub(now).div_ceil(86_400);
+    let when = match usize::try_from(days_left).ok()? {
+        0 => "has expired".to_owned(),
+        left => format!("expires within {}", output::plural(left, "day")),
+    };
+    (days_left < u64::from(days)).then(|| {
+        format!(
+            "the CA {when}, and clients such as Envoy and curl then reject this certificate; replace the CA"
+        )
+    })
 }
 
 /// The identity to put into the certificate.
@@ -231,7 +249,7 @@ fn report(format: Format, what: &str, files: &[PathBuf], next_step: &str) {
 }
 
 fn validity(days: u32) -> Validity {
-    Validity { now: leasehold_node::clock::wall().0 / 1_000_000_000, days }
+    Validity { now: leasehold_node::clock::wall().epoch_seconds(), days }
 }
 
 fn parse_name(text: &str) -> Result<String, String> {

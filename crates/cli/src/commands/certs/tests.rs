@@ -177,3 +177,13 @@ fn a_link_to_a_special_file_or_to_itself_is_refused() {
     assert!(certs(dir, "issue node n2 --dir DIR --force").is_err());
     assert!(!dir.join("socket").is_file());
 }
+
+#[test]
+fn a_ca_that_expires_before_its_certificate_gets_a_warning() {
+    let ca = issue::ca("prod", Validity { now: 1 << 30, days: 30 }).unwrap();
+    let warning = |later: u64, days| ca_expiry_warning(&ca, Validity { now: (1 << 30) + later, days });
+
+    assert_eq!(warning(60, 30), None);
+    assert!(warning(60, 365).unwrap().contains("expires within 30 days"));
+    assert!(warning(31 * 86_400, 1).unwrap().contains("has expired"));
+}
