@@ -86,6 +86,30 @@ fn later_changes_of_other_limits_do_not_delay_a_new_one() {
 }
 
 #[test]
+fn a_renewed_window_stays_renewed_when_its_number_of_tokens_changes() {
+    sweep(24, async |mut rng| {
+        let file = |limit| rules(&[&format!("limit: {limit}, algorithm: fixed_window")]);
+        let world = World::new(rng.pick(&[1, 3]), rng.below(u64::MAX), &file("10/year"));
+        let (place, change) = (rng.index(6), rng.pick(&["rule", "override", "block"]));
+        world.send(place, &Call::check("a", 10)).await;
+        pause(2_000).await;
+        world.set_rules(&file("10/min"));
+        pause(61_000).await;
+
+        match change {
+            "rule" => world.set_rules(&file("12/min")),
+            "override" => world.set_override("a", "12/min"),
+            _ => {
+                world.set_override("a", "blocked");
+                world.set_rules(&file("10/min"));
+            }
+        }
+
+        expect(world.send(place, &Call::check("a", 10)).await.is_allowed(), change)
+    });
+}
+
+#[test]
 fn an_override_that_is_added_long_after_its_rule_applies_from_then() {
     sweep(20, async |mut rng| {
         let option = rng.pick(&["", ", shard_with: r1"]);

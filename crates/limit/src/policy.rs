@@ -1,5 +1,7 @@
 //! [`Limit`]: a validated rate, capacity and algorithm.
 
+use std::mem::discriminant;
+
 use leasehold_model::{Nanos, RefillRate};
 
 use crate::late::WhenLate;
@@ -372,6 +374,17 @@ impl Limit {
     pub fn has_same_parameters(&self, other: &Self) -> bool {
         (&self.algorithm, self.n, self.period, self.billing_day, self.region_share)
             == (&other.algorithm, other.n, other.period, other.billing_day, other.region_share)
+    }
+
+    /// Whether both differ only in their numbers of tokens.
+    #[must_use]
+    pub fn has_same_windows(&self, other: &Self) -> bool {
+        let is_same_algorithm = if matches!(self.algorithm, Algorithm::FixedWindow(_)) {
+            self.algorithm == other.algorithm
+        } else {
+            discriminant(&self.algorithm) == discriminant(&other.algorithm)
+        };
+        is_same_algorithm && (self.period, self.billing_day) == (other.period, other.billing_day)
     }
 
     /// Whether a program that ignores operations, lockouts, billing days and shares would count wrongly under it.

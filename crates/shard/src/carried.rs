@@ -4,7 +4,6 @@
 //! new limit would have forgotten by then. Such usage refuses requests, but starts no lockout.
 
 use std::cmp::Ordering;
-use std::mem::discriminant;
 
 use leasehold_lease::recall::RefillSpeed;
 use leasehold_limit::{Algorithm, ConversionCause, Limit, Outstanding, State};
@@ -47,7 +46,7 @@ impl Shard {
             (self.replication.has_feature_level_10(), is_overcounted(old, old_carried, at));
         // The stamp is part of the interned limit. So all counters share that of the change, however late each is used again,
         // unless the conversion gives their usage other dates. Other stamps are rounded up.
-        let shared = changed_at.filter(|_| has_level_10 && !was_overcounted && has_same_windows(old, new));
+        let shared = changed_at.filter(|_| has_level_10 && !was_overcounted && old.has_same_windows(new));
         let converted_at =
             shared.map_or(at, |since| since.max(old_carried.before(OVERCOUNTED)).max(Stamp(1)));
         let has_late_reports = has_level_10 && changed_at.is_some() && lowers_fast_log(old, new);
@@ -95,16 +94,6 @@ pub(crate) fn convert(
 fn lowers_fast_log(old: &Limit, new: &Limit) -> bool {
     let is_log = |limit: &Limit| *limit.algorithm() == Algorithm::SlidingLog;
     is_log(old) && is_log(new) && new.n() < old.n() && RefillSpeed::of(old) != RefillSpeed::Slow
-}
-
-/// Whether two limits differ only in their numbers of tokens.
-pub(crate) fn has_same_windows(old: &Limit, new: &Limit) -> bool {
-    let windows = |limit: &Limit| {
-        let calendar =
-            if let Algorithm::FixedWindow(window) = limit.algorithm() { Some(window.clone()) } else { None };
-        (discriminant(limit.algorithm()), calendar, limit.period(), limit.billing_day())
-    };
-    windows(old) == windows(new)
 }
 
 /// Whether a counter under `limit` may still hold usage that its conversion overcounted.

@@ -10,7 +10,7 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use smallvec::SmallVec;
 
-use crate::carried::{applies_since, has_same_windows};
+use crate::carried::applies_since;
 use crate::intern::StoredLimit;
 use crate::lockout::LockingRefusal;
 use crate::replication::{is_pending, pending, units_that_must_fit};
@@ -271,7 +271,7 @@ impl Shard {
             operation == Operation::Refund
                 && stored_limit.version == RulesVersion(0)
                 && matches!(spec.limit.algorithm(), Algorithm::FixedWindow(_))
-                && has_same_windows(&stored_limit.limit, &spec.limit)
+                && stored_limit.limit.has_same_windows(&spec.limit)
         };
         // These ask for that by version 0, under which one of them may also have created the counter.
         let defers = spec.version == RulesVersion(0)

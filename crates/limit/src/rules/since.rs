@@ -1,5 +1,6 @@
 //! When each limit last changed. A counter is converted to a new limit as of that time, which a later change of other
-//! rules or overrides must not move.
+//! rules or overrides must not move. Nor must a block, or another number of tokens in the same windows: the counter would carry
+//! its usage into a window that has renewed since.
 //!
 //! Only a process that saw the change knows it. Any other takes the time of its first rule set.
 
@@ -10,11 +11,12 @@ use leasehold_model::hash::PrehashedMap;
 use leasehold_model::{Key, RulesVersion, Stamp};
 
 use super::changed::override_table;
+use super::limit_fields::{is_blocked, is_unlimited};
 use super::overrides::NetworkChanges;
 use super::pattern::value_as_network;
 use super::{Domain, Matched, Rule, RuleBook};
-use crate::Limit;
 use crate::check::Attribute;
+use crate::{Algorithm, Limit};
 
 /// Beyond this many changed overrides of a domain, all its limits count as changed. A rule forgets the earlier changes of
 /// its networks beyond as many.
@@ -26,7 +28,7 @@ pub(super) struct ChangeTimes {
     /// Of the overrides that have not changed.
     first: Stamp,
     by_rule: BTreeMap<Arc<str>, RuleTimes>,
-    /// Of the overrides that were added, changed or removed, each with the version of that rule set.
+    /// Of the counters whose overrides were added, changed or removed, each with the version of that rule set.
     by_counter: PrehashedMap<Key, (Stamp, RulesVersion)>,
     /// For each rule, the last rule set that may have moved tokens from its owners to its fallback reserve.
     reserve_versions: BTreeMap<Arc<str>, RulesVersion>,
@@ -95,23 +97,25 @@ impl RuleBook {
     /// When the limit of a match took effect.
     #[must_use]
     pub fn since_of(&self, domain: &str, Matched { rule, key, limit, .. }: &Matched) -> Stamp {
-        let known = || {
-            let times = self.domains.get(domain)?.options.change_times.as_ref()?;
-            let (key, of_rule) = ((*key)?, *times.by_rule.get(&rule.name)?);
-            let of_override = times.by_counter.get(&key).map_or(times.first, |&(since, _)| since);
-            let is_overridden = rule.options.overrides.as_ref().is_some_and(|table| table.has_exact(key));
-            let of_limit = if of_rule.networks > of_rule.own && *limit != rule.limit {
-                of_rule.networks
-            } else {
-                of_rule.own
-            };
-            Some(if is_overridden { of_override } else { of_limit.max(of_override) })
-        };
+        let known =
+            || self.domains.get(domain)?.options.change_times.as_ref()?.of_counter(rule, (*key)?, limit);
         known().unwrap_or(self.since)
     }
 }
 
 impl ChangeTimes {
+    /// When `limit` took effect for a counter of `rule`.
+    fn of_counter(&self, rule: &Rule, key: Key, limit: &Limit) -> Option<Stamp> {
+        let of_rule = *self.by_rule.get(&rule.name)?;
+        let of_override = self.by_counter.get(&key).map_or(self.first, |&(since, _)| since);
+        let of_limit = if of_rule.networks > of_rule.own && *limit != *rule.limit {
+            of_rule.networks
+        } else {
+            of_rule.own
+        };
+        Some(if exact_limit(rule, key).is_some() { of_override } else { of_limit.max(of_override) })
+    }
+
     /// Each domain comes with the time and version of its rule set.
     fn between(
         (old, old_since, old_version): (&Domain, Stamp, RulesVersion),
@@ -135,6 +139,17 @@ impl ChangeTimes {
         for (one, other) in [(old_table, table), (table, old_table)] {
             let changed = one.into_iter().flat_map(|one| one.exact_keys_that_differ_in(other));
             by_counter.extend(changed.take(CHANGED_OVERRIDES_MAX + 1).map(|key| (key, (since, version))));
+        }
+        for (old, rule) in new.rules.iter().filter_map(|rule| Some((old_rules.get(&rule.name)?, rule))) {
+            for &key in old.overrides.keys().chain(rule.overrides.keys()) {
+                if let Some((time, _)) =
+                    by_counter.get_mut(&key).filter(|(_, changed_in)| *changed_in == version)
+                    && keeps_time(old, rule, key)
+                {
+                    *time =
+                        known.and_then(|known| known.of_counter(old, key, &old.limit)).unwrap_or(old_since);
+                }
+            }
         }
         let reserve_version = |rule: &Arc<Rule>| {
             // A rule that is added may still have the counters of an earlier one of its name.
@@ -181,12 +196,39 @@ fn may_reserve_more(old: &Rule, new: &Rule) -> bool {
 
 /// Whether the counters that are now under the rule's own limit had the same before, leaving out the overrides of exact values.
 fn keeps_own_limit(old: &Rule, new: &Rule) -> bool {
-    old.limit.has_same_parameters(&new.limit)
-        && old.escrow == new.escrow
+    (has_same_windows(&old.limit, &new.limit)
+        || (old.limit.has_same_parameters(&new.limit) && old.escrow == new.escrow))
         && network_limits(old).all(|(key, _)| new.overrides.contains_key(key))
         && network_limits(new).all(|(key, limit)| {
             *limit != new.limit || old.overrides.get(key).is_some_and(|old| old.limit == *limit)
         })
+}
+
+/// Whether a counter whose exact override has changed may still be converted as of the earlier time.
+fn keeps_time(old: &Rule, new: &Rule, key: Key) -> bool {
+    let has_other_limits = |rule: &Rule| {
+        rule.caller_limit() || rule.options.overrides.as_ref().is_some_and(|table| table.has_networks())
+    };
+    let [before, after] = [old, new].map(|rule| exact_limit(rule, key).unwrap_or(&rule.limit));
+    !has_other_limits(old)
+        && !has_other_limits(new)
+        && (has_same_windows(before, after)
+            || (before.has_same_parameters(after) && new.local_share_ppm == 0))
+}
+
+/// Whether both count in the same windows, so that the time of a change between them has no effect.
+fn has_same_windows(old: &Limit, new: &Limit) -> bool {
+    matches!(old.algorithm(), Algorithm::FixedWindow(_) | Algorithm::SlidingCounter)
+        && old.has_same_windows(new)
+}
+
+/// The limit of the counter's exact override, unless that needs no counter.
+fn exact_limit(rule: &Rule, key: Key) -> Option<&Limit> {
+    rule.options
+        .overrides
+        .as_ref()?
+        .exact_limit(key)
+        .filter(|limit| !is_blocked(limit) && !is_unlimited(limit))
 }
 
 /// The overrides of networks, which have no counter of their own, and those of IPv6 addresses, which may have none.
@@ -208,11 +250,16 @@ mod tests {
 
     /// The rules after sets with these limits and overridden values, at the times and versions 1, 2 and so on.
     fn book_after(sets: &[(&str, &str)]) -> RuleBook {
+        book_after_overrides(sets.iter().map(|&(limit, values)| (limit, values, "9/s")))
+    }
+
+    /// The same, with the limit of each set's override.
+    fn book_after_overrides<'a>(sets: impl Iterator<Item = (&'a str, &'a str, &'a str)>) -> RuleBook {
         let mut book = RuleBook::default();
-        for (time, (limit, values)) in (1..).zip(sets) {
+        for (time, (limit, values, overridden)) in (1..).zip(sets) {
             let text = format!(
                 "{{ domain: api, limits: [{{ name: r, per: [ip], limit: {limit} }}],
-                overrides: [{{ limit: r, values: [other, {values}], set: {{ limit: 9/s }} }}] }}"
+                overrides: [{{ limit: r, values: [other, {values}], set: {{ limit: {overridden} }} }}] }}"
             );
             let domains = vec![(String::new(), parse("", &text, &KeySecret::new([0; 16])).unwrap())];
             let mut next =
@@ -225,7 +272,10 @@ mod tests {
 
     /// When the limit of the address took effect.
     fn since(sets: &[(&str, &str)], address: &str) -> u64 {
-        let book = book_after(sets);
+        since_in(&book_after(sets), address)
+    }
+
+    fn since_in(book: &RuleBook, address: &str) -> u64 {
         let matched = book.matching("api", &[Attribute { name: "ip", value: address.as_bytes() }]).unwrap();
         book.since_of("api", &matched[0]).0
     }
@@ -254,6 +304,38 @@ mod tests {
             [("1/s", "10.0.0.1"), ("2/s", "10.0.0.1"), ("2/s", "10.0.0.2"), ("2/s", "10.0.0.2, 10.0.0.3")];
         let times = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"].map(|address| since(&sets, address));
         assert_eq!(times, [3, 3, 4, 2]);
+    }
+
+    #[test]
+    fn another_number_of_tokens_in_the_same_windows_moves_no_time() {
+        for algorithm in ["fixed_window", "sliding_counter"] {
+            let rule = |limit| format!("{limit}, algorithm: {algorithm}");
+            let [monthly, daily, raised] = ["9/month", "9/day", "12/day"].map(rule);
+            for (later, expected) in [
+                (&[(&*raised, "b", "9/day")][..], 2),
+                (&[(&daily, "a", "15/day")], 2),
+                (&[(&daily, "a", "15/day"), (&raised, "a", "20/day"), (&daily, "b", "9/day")], 2),
+                (&[(&daily, "a", "15/hour"), (&daily, "a", "20/hour")], 3),
+                (&[(&daily, "a", "15/hour"), (&daily, "b", "15/hour")], 4),
+                (&[(&daily, "a", "15/day"), (&monthly, "a", "15/day")], 2),
+                (&[(&daily, "a", "15/day"), (&monthly, "a", "15/day"), (&monthly, "b", "9/day")], 5),
+                (&[(&monthly, "a", "15/month")], 3),
+                (&[(&daily, "a", "blocked"), (&monthly, "a", "blocked"), (&monthly, "a", "15/month")], 4),
+            ] {
+                let first = [(&*monthly, "b", "9/day"), (&daily, "b", "9/day")];
+                let book = book_after_overrides(first.iter().chain(later).copied());
+                assert_eq!(since_in(&book, "a"), expected, "{later:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_block_or_an_exemption_that_ends_moves_no_time() {
+        for keyword in ["blocked", "unlimited"] {
+            let sets = [("1/s", "b"), ("2/s", "b"), ("2/s", "a"), ("2/s", "b")];
+            let book = book_after_overrides(sets.into_iter().map(|(limit, values)| (limit, values, keyword)));
+            assert_eq!(since_in(&book, "a"), 2, "{keyword}");
+        }
     }
 
     #[test]

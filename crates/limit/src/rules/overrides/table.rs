@@ -170,8 +170,8 @@ impl OverrideTable {
         self.exact.restriction(limit)
     }
 
-    pub(in crate::rules) fn has_exact(&self, key: Key) -> bool {
-        self.exact.by_key.contains_key(&key)
+    pub(in crate::rules) fn exact_limit(&self, key: Key) -> Option<&Limit> {
+        Some(&self.exact.by_key.get(&key)?.limit)
     }
 
     pub(in crate::rules) const fn has_networks(&self) -> bool {
