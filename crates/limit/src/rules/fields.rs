@@ -3,7 +3,7 @@
 //! Invariant: `None` means that the value is absent or its error was reported. An `Invalid` node is not reported again.
 
 use super::error::{Position, QUOTE_LEN_MAX, Report, did_you_mean, quoted};
-use super::rate::{parse_count, spelling};
+use super::rate::{RateError, parse_count, spelling};
 use super::yaml::{Entry, Node, Value};
 
 /// Bytes of an attribute's name, in rules and requests. A longer one is invalid.
@@ -211,12 +211,23 @@ pub(super) fn collect_all_or_none<T>(items: impl Iterator<Item = Option<T>>) -> 
 
 /// `node` as a whole number.
 pub(super) fn expect_whole_number(node: &Node, path: &str, report: &mut Report<'_>) -> Option<u64> {
+    expect_whole_number_with_fix(node, path, None, report)
+}
+
+/// The same, for a field whose range the usual advice would not fit.
+pub(super) fn expect_whole_number_with_fix(
+    node: &Node,
+    path: &str,
+    fix: Option<&str>,
+    report: &mut Report<'_>,
+) -> Option<u64> {
     let given = expect_text(node, path, "a whole number", report)?;
     let count = parse_count(given).or_else(|error| {
         report.needs_level_4(node.at, path, "this spelling of a number");
         spelling::count(given).ok_or(error)
     });
-    count.inspect_err(|error| report.add(node.at, path, error.to_string(), error.fix())).ok()
+    let fix = |error: &RateError| fix.map_or_else(|| error.fix(), str::to_owned);
+    count.inspect_err(|error| report.add(node.at, path, error.to_string(), fix(error))).ok()
 }
 
 /// `node` as one of `choices`, in any case and with any separator between words.

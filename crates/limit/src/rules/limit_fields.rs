@@ -8,7 +8,9 @@
 use leasehold_model::Nanos;
 
 use super::error::{Report, quoted};
-use super::fields::{Fields, expect_one_of, expect_text, expect_whole_number, normalize_keyword};
+use super::fields::{
+    Fields, expect_one_of, expect_text, expect_whole_number, expect_whole_number_with_fix, normalize_keyword,
+};
 use super::quota_fields::reject_rate_fields;
 use super::rate::{self, Period, Rate};
 use super::yaml::Node;
@@ -223,14 +225,17 @@ impl LimitFields {
         let Some(day) = self.billing_day else { return Some(limit) };
         let billed = u8::try_from(day).ok().and_then(|day| limit.with_billing_day(day));
         if billed.is_none() {
-            let fix = if from.get("billing_day").is_some() {
-                "write a day from 1 to 31, with algorithm: fixed_window and a limit such as 1000/month"
+            let (field, fix) = if from.get("billing_day").is_some() {
+                (
+                    "billing_day",
+                    "write a day from 1 to 31, with algorithm: fixed_window and a limit such as 1000/month",
+                )
             } else {
-                "the rule has a billing_day, so write a monthly limit such as 1000/month"
+                ("limit", "the rule has a billing_day, so write a monthly limit such as 1000/month")
             };
             report.add(
-                from.position("billing_day"),
-                &from.path("billing_day"),
+                from.position(field),
+                &from.path(field),
                 format!("this limit cannot renew on day {day}"),
                 fix,
             );
@@ -367,9 +372,10 @@ fn read_timing(from: &Fields<'_>, report: &mut Report<'_>) -> Option<(Option<Nan
     let block_for = from
         .get_level_4_field("block_for", report)
         .map(|node| read_duration(node, &from.path("block_for"), report));
-    let billing_day = from
-        .get_level_4_field("billing_day", report)
-        .map(|node| read_count(node, from, "billing_day", report));
+    let billing_day = from.get_level_4_field("billing_day", report).map(|node| {
+        let fix = "write a day from 1 to 31; a shorter month renews on its last day";
+        expect_whole_number_with_fix(node, &from.path("billing_day"), Some(fix), report)
+    });
     Some((unless_invalid(block_for)?, unless_invalid(billing_day)?))
 }
 

@@ -96,6 +96,9 @@ impl RateError {
                 )
             }
             Self::AmbiguousUnit => "write min or month".into(),
+            Self::NoDuration(text) if text.contains("mo") || text.contains('y') => {
+                "write month or year without a number, as in 5/month, or a fixed length such as 90d".into()
+            }
             Self::NoDuration(_) => {
                 "write numbers with units w, d, h, m, s, ms, us, ns from large to small, such as 90s or 1h30m"
                     .into()

@@ -130,6 +130,7 @@ fn a_rule_locks_out_and_an_override_has_its_own_billing_day() {
     );
     for (fields, message) in [
         ("billing_day: 17", "algorithm: fixed_window"),
+        ("billing_day: last", "from 1 to 31"),
         ("block_for: 900", "is not a duration"),
         ("block_for: 1h, on_unavailable: local", "cannot be combined"),
     ] {
