@@ -111,6 +111,12 @@ impl Breaker {
         self.probing.load(Relaxed)
     }
 
+    /// How many breakers are open for callers with a short timeout.
+    pub(crate) fn open_count(&self, now: Instant) -> usize {
+        let is_open = |outage: &&Outage| !outage.is_over(now) && now >= outage.first_probe_at + OPEN_AFTER;
+        self.outages.lock().values().filter(is_open).count()
+    }
+
     /// Whether a caller that would wait for `timeout` should skip the shard.
     ///
     /// A caller whose timeout is longer than the outage so far still waits, and so rides out a leader election.

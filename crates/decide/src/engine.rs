@@ -94,6 +94,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
         &self.authority
     }
 
+    /// How many shards have lately been asked for and do not answer.
+    pub fn unreachable_shards(&self) -> usize {
+        self.breaker.open_count(Instant::now())
+    }
+
     /// Waits until no reservation is being settled in the background, and no check that failed open is being sent.
     pub async fn finish_background_work(&self) {
         for tasks in [&self.settlements, &self.overdue_checks] {

@@ -105,7 +105,7 @@ impl Admin for SharedState {
 
     async fn overview(&self) -> Overview {
         Overview {
-            name: String::new(),
+            name: self.name.clone(),
             role: ProcessRole::Edge,
             now: wall_time(),
             rules_version: self.book().map_or(RulesVersion(0), |book| book.version),

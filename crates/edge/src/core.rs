@@ -38,6 +38,7 @@ type ActiveRules = leasehold_decide::Active<RuleMeters>;
 /// The state shared by a sidecar's client and admin APIs.
 #[derive(Debug)]
 pub(crate) struct SharedState {
+    pub(crate) name: String,
     pub(crate) stream: NodeStream,
     pub(crate) authority: Arc<LeaseAuthority<NodeStream>>,
     pub(crate) metrics: Arc<Metrics>,
@@ -77,6 +78,7 @@ pub(crate) struct EngineHost {
 impl SharedState {
     /// Starts without active rules.
     pub(crate) fn new(
+        name: String,
         stream: NodeStream,
         authority: Arc<LeaseAuthority<NodeStream>>,
         metrics: Arc<Metrics>,
@@ -110,6 +112,7 @@ impl SharedState {
         let engine = Engine::new(host, Arc::clone(&authority), DEMANDS_MAX);
         let (events, traffic) = (Arc::new(EventLog::new(wall_time())), TrafficLog::default());
         Self {
+            name,
             stream,
             authority,
             metrics,
@@ -259,9 +262,13 @@ impl SharedState {
         }
     }
 
-    /// Why no node is usable, so that failure modes decide. `None` in normal operation.
+    /// Why failure modes decide. `None` in normal operation.
     pub(crate) fn degraded(&self) -> Option<String> {
-        self.stream.away().map(|away| away.to_string())
+        self.stream.away().map(|away| away.to_string()).or_else(|| {
+            let shards = self.engine.unreachable_shards();
+            (shards > 0)
+                .then(|| format!("a node is connected, but no owner answers for {shards} of the shards"))
+        })
     }
 }
 

@@ -152,6 +152,7 @@ impl Edge {
             Watch::new(security.clone(), metrics.certificates(), Arc::new(|| wall_time().epoch_seconds()));
         let (credentials, own_rules) = (security.credentials.clone(), options.own_rules);
         let core = Arc::new(SharedState::new(
+            config.name.clone(),
             stream,
             Arc::clone(&authority),
             metrics,

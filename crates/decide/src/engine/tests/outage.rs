@@ -161,8 +161,10 @@ async fn a_known_outage_is_answered_at_once_until_a_probe_succeeds() {
         sleep(Duration::from_secs(10)).await;
     }
     assert_eq!(timed(&engine, USER, Duration::from_secs(600)).await, (Verdict::Unavailable, 0));
+    assert_eq!(engine.unreachable_shards(), 1);
     set_down_by_rate(&engine, &[]);
     sleep(2 * LATENCY).await;
+    assert_eq!(engine.unreachable_shards(), 0);
     assert_eq!(admitted(&engine, USER, 9).await, 3);
 }
 
