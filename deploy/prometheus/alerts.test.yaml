@@ -108,6 +108,23 @@ tests:
     - { labels: '{alertname="LeaseholdShardsMisplaced"}', value: 1 }
     - { labels: '{alertname="LeaseholdLagging"}', value: 1 }
 
+- name: a rule file that was fixed, and a shard that returns to its former leader
+  interval: 1m
+  input_series:
+  - { series: 'leasehold_rules_errors{instance="a"}', values: '0x20 1x3 0x20' }
+  - { series: 'leasehold_rules_reloads_total{instance="a",result="refused"}', values: '0x20 1x24' }
+  - { series: 'leasehold_lease_granted_units_total{instance="a",shard="0"}', values: '0+1000x9 stale _ _ 13000+1000x30' }
+  - { series: 'leasehold_lease_granted_units_total{instance="b",shard="0"}', values: '_x10 10000+1000x2 stale' }
+  - { series: 'leasehold_lease_ended_units_total{instance="a",shard="0",state="lapsed"}', values: '0+40x9 stale _ _ 600+40x30' }
+  - { series: 'leasehold_lease_ended_units_total{instance="b",shard="0",state="lapsed"}', values: '_x10 360 560 560 stale' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="LeaseholdStranded"})
+    eval_time: 20m
+    exp_samples: []
+  - expr: count(ALERTS{alertname="LeaseholdRulesRefused"})
+    eval_time: 27m
+    exp_samples: []
+
 - name: a healthy cluster
   interval: 1m
   input_series:

@@ -112,15 +112,15 @@ groups:
       summary: "{{ $labels.instance }} receives requests for a domain without rules, and allows them all"
       description: A domain is spelled wrongly by a caller, or its rules were never applied.
   - alert: LeaseholdRulesRefused
-    expr: leasehold_rules_errors > 0 or ignoring (result) increase(leasehold_rules_reloads_total{result="refused"}[10m]) > 0
+    expr: leasehold_rules_errors > 0
     labels: { severity: warning }
     annotations:
       summary: "{{ $labels.instance }} refused a rule set; the old one stays in force"
       description: "`leasehold rules status` names the file, the line and the reason."
   - alert: LeaseholdStranded
     expr: |
-      sum(rate(leasehold_lease_ended_units_total{state="lapsed"}[15m]))
-        / sum(rate(leasehold_lease_granted_units_total[15m])) > 0.05
+      sum(rate(max by (job, shard) (leasehold_lease_ended_units_total{state="lapsed"})[15m:1m]))
+        / sum(rate(max by (job, shard) (leasehold_lease_granted_units_total)[15m:1m])) > 0.05
     for: 15m
     labels: { severity: warning }
     annotations:

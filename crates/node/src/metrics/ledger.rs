@@ -1,8 +1,8 @@
 //! Metrics of the leases granted by the shards that this node leads.
 //!
-//! Gauges are per node. Counters are per shard and exported by its leader, so they stay monotonic when leadership moves, and
-//! a sum over nodes counts each shard once.
+//! Gauges are per node. Counters are a shard's totals, exported by its leader, so a sum over nodes counts each shard once.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use leasehold_model::ShardId;
@@ -20,20 +20,40 @@ use crate::clock;
 /// The statistics read for the current scrape.
 #[derive(Debug, Default)]
 pub(super) struct LedgerCollector {
-    shards: Mutex<Vec<(ShardId, LeaseStats)>>,
+    scraped: Mutex<Option<Scraped>>,
     expired: RecentRatio,
 }
 
+#[derive(Clone, Debug, Default)]
+struct Scraped {
+    shards: Vec<(ShardId, LeaseStats)>,
+    /// The tokens that expired unreported, and all that were leased, while this node led their shards.
+    lapsed: u64,
+    granted: u64,
+}
+
 impl LedgerCollector {
-    pub(super) fn set(&self, stats: Vec<(ShardId, LeaseStats)>) {
-        *self.shards.lock() = stats;
+    pub(super) fn set(&self, shards: Vec<(ShardId, LeaseStats)>) {
+        let mut scraped = self.scraped.lock();
+        let before = scraped.take().unwrap_or_else(|| Scraped {
+            shards: shards.iter().map(|&(shard, _)| (shard, LeaseStats::default())).collect(),
+            ..Scraped::default()
+        });
+        let (mut lapsed, mut granted) = (before.lapsed, before.granted);
+        let before = BTreeMap::from_iter(before.shards);
+        // A shard that has just come here brings the totals of its earlier leaders.
+        for (then, now) in shards.iter().filter_map(|(shard, now)| Some((before.get(shard)?, now))) {
+            lapsed = lapsed.saturating_add(now.lapsed.saturating_sub(then.lapsed));
+            granted = granted.saturating_add(now.granted.saturating_sub(then.granted));
+        }
+        *scraped = Some(Scraped { shards, lapsed, granted });
     }
 
     /// The fraction of leased tokens that expired unreported. It bounds how many denied requests an exact limit would have
     /// allowed. It omits the refill that unreported usage holds back, which is brief: holders report sooner when tokens are
     /// scarce.
-    fn undershoot(&self, sum: &LeaseStats) -> f64 {
-        self.expired.ratio(clock::boot(), sum.lapsed, sum.granted)
+    fn undershoot(&self, scraped: &Scraped) -> f64 {
+        self.expired.ratio(clock::boot(), scraped.lapsed, scraped.granted)
     }
 }
 
@@ -75,26 +95,27 @@ const STATES: [(&str, Read); 3] =
 
 impl Collector for LedgerCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let shards = self.shards.lock();
+        let scraped = self.scraped.lock().clone().unwrap_or_default();
+        let shards = &scraped.shards;
         let sum = shards.iter().fold(LeaseStats::default(), |sum, (_, stats)| sum.plus(*stats));
         for (name, help, read) in GAUGES {
             let gauge = ConstGauge::new(read(&sum));
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
         let help = "Share of the tokens leased by this node's shards that expired unreported; over the last minute, or since the previous scrape if that is longer";
-        let undershoot = ConstGauge::new(self.undershoot(&sum));
+        let undershoot = ConstGauge::new(self.undershoot(&scraped));
         let name = "leasehold_undershoot_ratio";
         undershoot.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         for (name, help, read) in COUNTERS {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            for (shard, stats) in &*shards {
+            for (shard, stats) in shards {
                 ConstCounter::new(read(stats)).encode(family.encode_family(&[("shard", shard.0)])?)?;
             }
         }
         let help = "Leased tokens that were spent, returned, or expired unreported (lapsed)";
         let mut family =
             encoder.encode_descriptor("leasehold_lease_ended_units", help, None, MetricType::Counter)?;
-        for (shard, stats) in &*shards {
+        for (shard, stats) in shards {
             for (state, read) in STATES {
                 let labels = [("shard", shard.0.to_string()), ("state", state.to_owned())];
                 ConstCounter::new(read(stats)).encode(family.encode_family(&labels)?)?;
@@ -112,6 +133,19 @@ mod tests {
     use prometheus_client::registry::Registry;
 
     use super::*;
+
+    #[test]
+    fn a_shard_that_comes_to_this_node_brings_no_undershoot() {
+        let collector = LedgerCollector::default();
+        let stats = |lapsed, granted| LeaseStats { lapsed, granted, ..LeaseStats::default() };
+
+        collector.set(vec![(ShardId(0), stats(0, 10))]);
+        collector.set(vec![(ShardId(0), stats(0, 15)), (ShardId(1), stats(90, 100))]);
+        collector.set(vec![(ShardId(1), stats(91, 105))]);
+
+        let scraped = collector.scraped.lock().clone().unwrap();
+        assert_eq!((scraped.lapsed, scraped.granted), (1, 20));
+    }
 
     #[test]
     fn gauges_are_summed_and_counters_are_per_shard() {
