@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use leasehold_wire::lease::{BATCH_REQUESTS_MAX, Decisions, RuleCounts, Verdicts};
 
-use crate::metrics::{RuleTally, Totals};
+use crate::metrics::{REQUEST_SUPPLIED_LIMIT_LABEL, RuleTally, Totals};
 use crate::traffic::RULES_KEPT as TRACKED_RULES_MAX;
 
 /// Bytes of a domain and a rule name together. Longer ones are not reported, so a full report fits a message.
@@ -67,9 +67,15 @@ impl Reported {
         self.verdicts.zip(verdicts_of(own), u64::saturating_add)
     }
 
-    /// On a node: its own per-rule counts plus the reported ones. Other rules are forgotten.
+    /// On a node: its own per-rule counts plus the reported ones. Other named rules are forgotten.
     pub fn added_to(&mut self, mut own: Vec<RuleTally>) -> Vec<RuleTally> {
         let received = std::mem::take(&mut self.rules);
+        // The node has no row for the limits of requests until it has decided one itself.
+        for (domain, rule) in received.keys().filter(|(_, rule)| rule == REQUEST_SUPPLIED_LIMIT_LABEL) {
+            if !own.iter().any(|tally| tally.rule == *rule && tally.domain == *domain) {
+                own.push(RuleTally { domain: domain.clone(), rule: rule.clone(), ..RuleTally::default() });
+            }
+        }
         for tally in own.iter_mut().take(TRACKED_RULES_MAX) {
             let name = (tally.domain.clone(), tally.rule.clone());
             let counts = received.get(&name).copied().unwrap_or_default();
@@ -88,4 +94,23 @@ fn is_short((domain, rule): &(String, String)) -> bool {
 
 const fn verdicts_of(Totals { allowed, over_limit, unavailable }: Totals) -> Verdicts {
     Verdicts { allowed, over_limit, unavailable }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_shows_the_request_limits_that_only_sidecars_have_decided() {
+        let (mut node, counts) = (Reported::default(), RuleCounts { allowed: 3, denied: 7, degraded: 0 });
+        let rules = [REQUEST_SUPPLIED_LIMIT_LABEL, "removed"].map(|rule| (("d".into(), rule.into()), counts));
+        node.add(Decisions { verdicts: Verdicts::default(), rules: rules.into() });
+
+        let alone = node.added_to(Vec::new());
+        let with_own = node.added_to(alone.clone());
+
+        let rows =
+            |tallies: Vec<RuleTally>| Vec::from_iter(tallies.iter().map(|one| (one.allowed, one.denied)));
+        assert_eq!([alone, with_own].map(rows), [[(3, 7)], [(6, 14)]]);
+    }
 }

@@ -29,6 +29,7 @@ use prometheus_client::registry::Registry;
 pub use certificates::{Certificate, CertificateMeters};
 use duration::DurationHistogram;
 pub use duration::encode_durations;
+pub(crate) use meters::REQUEST_SUPPLIED_LIMIT_LABEL;
 use meters::RuleFamilies;
 pub use meters::{RuleMeters, RuleTally};
 pub use recent::RecentRatio;

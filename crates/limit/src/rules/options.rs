@@ -94,6 +94,12 @@ impl RuleOptions {
             ..self
         }
     }
+
+    /// As [`Rule::best_effort`].
+    #[must_use]
+    pub const fn is_best_effort(&self) -> bool {
+        self.best_effort
+    }
 }
 
 impl Rule {

@@ -120,7 +120,15 @@ impl<A: NodeAuthority> EventRecorder<A> {
         if let Some(active) = self.core.rules.active() {
             self.core.traffic.note(clock::boot(), || {
                 let own_verdicts_by_rule = active.meters.kept_tallies(&active.book);
-                self.core.metrics.sidecar_streams().reported_decisions.lock().added_to(own_verdicts_by_rule)
+                let mut all = self
+                    .core
+                    .metrics
+                    .sidecar_streams()
+                    .reported_decisions
+                    .lock()
+                    .added_to(own_verdicts_by_rule);
+                all.retain(|tally| active.book.domains.contains_key(&*tally.domain));
+                all
             });
         }
         let readiness = self.core.readiness();

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
-use leasehold_limit::rules::{OnUnavailable, Rule, RuleBook};
+use leasehold_limit::rules::{Domain, OnUnavailable, Rule, RuleBook};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -13,7 +13,7 @@ use prometheus_client::registry::Registry;
 use crate::traffic::RULES_KEPT;
 
 /// The `rule` label of limits that come with a request. It cannot clash, because rule names begin with a letter.
-pub(super) const REQUEST_SUPPLIED_LIMIT_LABEL: &str = "(override)";
+pub(crate) const REQUEST_SUPPLIED_LIMIT_LABEL: &str = "(override)";
 
 /// The sources that decide by counting tokens, in the order of a [`RuleMeter`]'s arrays.
 const SOURCES: [SourceLabel; 4] =
@@ -24,6 +24,19 @@ const SOURCES: [SourceLabel; 4] =
 pub(super) struct RuleFamilies {
     decisions: Family<DecisionLabels, Counter>,
     degraded: Family<DegradedLabels, Counter>,
+    /// Not exported. These outlast a change of `shadow` or `on_unavailable`, which ends some of the rule's series.
+    totals: Family<RuleName, Totals>,
+}
+
+/// A domain and a rule.
+type RuleName = (Arc<str>, Arc<str>);
+
+/// The counts of a [`RuleTally`].
+#[derive(Clone, Debug, Default)]
+struct Totals {
+    allowed: Counter,
+    denied: Counter,
+    degraded: Counter,
 }
 
 /// A rule's verdicts so far.
@@ -61,6 +74,8 @@ struct RuleMeter {
     /// Requests that `on_unavailable` answered without a counter.
     declared: Counter,
     degraded: Counter,
+    totals: Totals,
+    fails_open: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -126,10 +141,22 @@ enum ModeLabel {
     local,
 }
 
+impl ModeLabel {
+    const fn of(on_unavailable: OnUnavailable, is_best_effort: bool) -> Self {
+        match on_unavailable {
+            OnUnavailable::Allow if is_best_effort => Self::best_effort,
+            OnUnavailable::Allow => Self::allow,
+            OnUnavailable::Deny => Self::deny,
+            OnUnavailable::Local => Self::local,
+        }
+    }
+}
+
 impl RuleFamilies {
     pub(super) fn register(registry: &mut Registry) -> Self {
-        let families = Self { decisions: Family::default(), degraded: Family::default() };
-        let help = "Decisions of each rule, excluding peeks";
+        let families =
+            Self { decisions: Family::default(), degraded: Family::default(), totals: Family::default() };
+        let help = "Decisions of each rule, excluding peeks, reports and refunds";
         registry.register("leasehold_decisions", help, families.decisions.clone());
         let help = "Decisions by a rule's failure mode because the counter was unavailable";
         registry.register("leasehold_degraded", help, families.degraded.clone());
@@ -143,7 +170,7 @@ impl RuleFamilies {
                 let labels = Labels::of(rule);
                 meters.rules.push((address(rule), self.meter(&labels)));
             }
-            let labels = Labels::of_request_limits(&domain.name);
+            let labels = Labels::of_request_limits(domain);
             meters.request_limits.push((Arc::clone(&domain.name), self.meter(&labels)));
         }
         meters.rules.sort_by_key(|(address, _)| *address);
@@ -161,6 +188,10 @@ impl RuleFamilies {
         for gone in every_rule(old).map(|labels| labels.degraded()).filter(|l| !kept.contains(l)) {
             self.degraded.remove(&gone);
         }
+        let kept: HashSet<_> = every_rule(new).map(|labels| labels.name()).collect();
+        for gone in every_rule(old).map(|labels| labels.name()).filter(|name| !kept.contains(name)) {
+            self.totals.remove(&gone);
+        }
     }
 
     fn meter(&self, labels: &Labels) -> RuleMeter {
@@ -169,7 +200,8 @@ impl RuleFamilies {
         let refused = labels.refused().map(counter);
         let [unidentified, declared] = labels.declared().map(counter);
         let degraded = self.degraded.get_or_create_owned(&labels.degraded());
-        RuleMeter { admitted, refused, unidentified, declared, degraded }
+        let (totals, fails_open) = (self.totals.get_or_create_owned(&labels.name()), labels.fails_open());
+        RuleMeter { admitted, refused, unidentified, declared, degraded, totals, fails_open }
     }
 }
 
@@ -179,15 +211,18 @@ impl RuleMeters {
         let Some(meter) = self.find(&answer.rule) else { return };
         if answer.degraded() {
             meter.degraded.inc();
+            meter.totals.degraded.inc();
         }
-        match answer.outcome {
+        let (series, is_allowed) = match answer.outcome {
             Outcome::Decided(decision) if decision.allowed => {
-                meter.admitted[source_index(answer.source)].inc()
+                (&meter.admitted[source_index(answer.source)], true)
             }
-            Outcome::Decided(_) => meter.refused[source_index(answer.source)].inc(),
-            Outcome::Unidentified => meter.unidentified.inc(),
-            Outcome::Unavailable => meter.declared.inc(),
+            Outcome::Decided(_) => (&meter.refused[source_index(answer.source)], false),
+            Outcome::Unidentified => (&meter.unidentified, false),
+            Outcome::Unavailable => (&meter.declared, meter.fails_open),
         };
+        series.inc();
+        if is_allowed { &meter.totals.allowed } else { &meter.totals.denied }.inc();
     }
 
     /// The verdicts of each rule, by domain and in rule order. `book` must be the set that these meters were resolved for.
@@ -205,7 +240,7 @@ impl RuleMeters {
             let rules =
                 domain.rules.iter().filter_map(|rule| Some(self.find(rule)?.tally(&Labels::of(rule))));
             let request_limits = self.of_request_limits(&domain.name);
-            let tally = request_limits.map(|meter| meter.tally(&Labels::of_request_limits(&domain.name)));
+            let tally = request_limits.map(|meter| meter.tally(&Labels::of_request_limits(domain)));
             rules.chain(tally.filter(|tally| tally.allowed.saturating_add(tally.denied) > 0))
         })
     }
@@ -230,25 +265,20 @@ impl RuleMeters {
 
 impl RuleMeter {
     fn tally(&self, labels: &Labels) -> RuleTally {
-        let sum = |counters: &[Counter]| counters.iter().map(Counter::get).fold(0, u64::saturating_add);
-        let (allows, declared) = (labels.mode == ModeLabel::allow, self.declared.get());
-        let declared_if = |counts: bool| if counts { declared } else { 0 };
         RuleTally {
             domain: labels.domain.to_string(),
             rule: labels.rule.to_string(),
             shadow: labels.shadow,
-            allowed: sum(&self.admitted).saturating_add(declared_if(allows)),
-            denied: sum(&self.refused)
-                .saturating_add(self.unidentified.get())
-                .saturating_add(declared_if(!allows)),
-            degraded: self.degraded.get(),
+            allowed: self.totals.allowed.get(),
+            denied: self.totals.denied.get(),
+            degraded: self.totals.degraded.get(),
         }
     }
 }
 
 fn every_rule(book: &RuleBook) -> impl Iterator<Item = Labels> {
     let rules = book.domains.values().flat_map(|domain| &domain.rules).map(|rule| Labels::of(rule));
-    rules.chain(book.domains.keys().map(Labels::of_request_limits))
+    rules.chain(book.domains.values().map(Labels::of_request_limits))
 }
 
 /// The index in [`SOURCES`].
@@ -275,23 +305,26 @@ struct Labels {
 
 impl Labels {
     fn of(rule: &Rule) -> Self {
-        let mode = match rule.on_unavailable {
-            OnUnavailable::Allow if rule.best_effort() => ModeLabel::best_effort,
-            OnUnavailable::Allow => ModeLabel::allow,
-            OnUnavailable::Deny => ModeLabel::deny,
-            OnUnavailable::Local => ModeLabel::local,
-        };
+        let mode = ModeLabel::of(rule.on_unavailable, rule.best_effort());
         Self { domain: Arc::clone(&rule.domain), rule: Arc::clone(&rule.name), shadow: rule.shadow, mode }
     }
 
-    fn of_request_limits(domain: &Arc<str>) -> Self {
-        let mode = ModeLabel::allow;
+    fn of_request_limits(domain: &Domain) -> Self {
+        let mode = ModeLabel::of(domain.on_unavailable(), domain.override_options().is_best_effort());
         Self {
-            domain: Arc::clone(domain),
+            domain: Arc::clone(&domain.name),
             rule: Arc::from(REQUEST_SUPPLIED_LIMIT_LABEL),
             shadow: false,
             mode,
         }
+    }
+
+    fn name(&self) -> RuleName {
+        (Arc::clone(&self.domain), Arc::clone(&self.rule))
+    }
+
+    const fn fails_open(&self) -> bool {
+        matches!(self.mode, ModeLabel::allow | ModeLabel::best_effort)
     }
 
     fn decisions(&self) -> impl Iterator<Item = DecisionLabels> + use<> {
@@ -309,10 +342,7 @@ impl Labels {
 
     /// The series of answers given without a counter.
     fn declared(&self) -> [DecisionLabels; 2] {
-        let declared = match self.mode {
-            ModeLabel::allow | ModeLabel::best_effort => DecisionLabel::allowed,
-            ModeLabel::deny | ModeLabel::local => DecisionLabel::unavailable,
-        };
+        let declared = if self.fails_open() { DecisionLabel::allowed } else { DecisionLabel::unavailable };
         [DecisionLabel::unidentified, declared].map(|decision| self.decision(decision, SourceLabel::declared))
     }
 

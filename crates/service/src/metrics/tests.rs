@@ -157,3 +157,33 @@ fn each_rule_tallies_allowed_and_denied_requests() {
     // With the counter unavailable, one rule fails open and the other fails closed.
     assert_eq!(actual, [tally("a", false, 3, 2), tally("b", true, 2, 3)]);
 }
+
+#[test]
+fn a_tally_outlasts_a_change_of_its_rules_mode() {
+    let metrics = Metrics::new(Registry::default(), "Counters held");
+    let old = book(1, "  - { name: a, limit: 1/s, on_unavailable: deny }\n");
+    let rule = Arc::clone(&old.domains["d"].rules[0]);
+    let (limit, outcome) = (Arc::clone(&rule.limit), Outcome::Unavailable);
+    metrics.meters(&old).count(&RuleAnswer { rule, limit, outcome, source: Source::Owner });
+    let new = book(2, "  - { name: a, limit: 1/s, shadow: true }\n");
+
+    let meters = metrics.meters(&new);
+    metrics.forget_rules_missing_from(&old, &new);
+
+    let RuleTally { allowed, denied, degraded, .. } = meters.tallies(&new)[0];
+    assert_eq!((allowed, denied, degraded), (0, 1, 1));
+}
+
+#[test]
+fn the_limits_of_requests_have_their_domains_failure_mode() {
+    for (mode, decision) in [("allow", "allowed"), ("best_effort", "allowed"), ("deny", "unavailable")] {
+        let metrics = Metrics::new(Registry::default(), "Counters held");
+
+        let _meters =
+            metrics.meters(&book(1, &format!("  - {{ name: a, limit: 1/s }}\non_unavailable: {mode}\n")));
+
+        let series = series(&metrics, REQUEST_SUPPLIED_LIMIT_LABEL).concat();
+        assert!(series.contains(&format!("mode=\"{mode}\"")), "{series}");
+        assert!(series.contains(&format!("decision=\"{decision}\",source=\"declared\"")), "{series}");
+    }
+}
