@@ -13,6 +13,7 @@ mod override_queue;
 mod overrides;
 mod rule_store;
 mod source;
+mod streak;
 mod tree;
 mod watcher;
 

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::override_queue::OverrideQueue;
 use super::source::{RuleFile, Source};
+use super::streak::Streak;
 use super::{ActiveRules, LoadError, RuleCache, RuleFileSync, RulesInForce, parse_domains};
 use crate::metrics::Metrics;
 
@@ -29,7 +30,7 @@ pub(crate) struct ClusterRules {
     /// With `--follow-rules`, the task that proposes changes of the rule files.
     pub(crate) rule_file_sync: OnceLock<Arc<RuleFileSync>>,
     /// Keeps this node's changes from conflicting with each other.
-    pub(super) rewrite_lock: tokio::sync::Mutex<()>,
+    pub(super) rewrite_lock: tokio::sync::Mutex<Streak>,
     pub(super) override_queue: OverrideQueue,
 }
 

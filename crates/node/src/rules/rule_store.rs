@@ -8,7 +8,7 @@ use leasehold_control::{Command, Control, Refusal, Reply, RulesChange};
 use leasehold_front::AdminError;
 use leasehold_limit::rules::{Domain, StoredOverrides};
 use leasehold_model::RulesVersion;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{ClusterRules, FileRules, RulesInForce, Source};
 use crate::admin::commands;
@@ -146,12 +146,16 @@ pub(super) async fn rewrite_domain_text(
     edit: Arc<Rewrite>,
 ) -> Result<RulesVersion, AdminError> {
     let deadline = Instant::now() + REWRITE_TIMEOUT;
-    let _rewrite_lock = timeout(REWRITE_TIMEOUT, rules.rewrite_lock.lock()).await;
+    let mut streak =
+        timeout(REWRITE_TIMEOUT, rules.rewrite_lock.lock()).await.map_err(|_| too_many_changes())?;
+    if has_several_regions(&*control_state(cluster)?) {
+        sleep_until(streak.next_change_at(Instant::now())).await;
+    }
     if let Some(expected) = expected {
         await_version(rules, expected).await;
     }
     while Instant::now() < deadline {
-        let control = control_state(cluster)?;
+        let (began, control) = (Instant::now(), control_state(cluster)?);
         let (current, old) =
             (control.rules_version(), control.rules().get(domain).map(|rules| Arc::clone(&rules.text)));
         if let Some(expected) = expected.filter(|&expected| expected > current) {
@@ -171,10 +175,18 @@ pub(super) async fn rewrite_domain_text(
             Err(AdminError::Conflict { current, .. }) if expected.is_none() => {
                 await_version(rules, current).await
             }
-            result => return edited.and(result),
+            result => {
+                streak.record(began, Instant::now());
+                return edited.and(result);
+            }
         }
     }
     Err(too_many_changes())
+}
+
+fn has_several_regions(control: &Control) -> bool {
+    let mut regions = control.nodes().values().map(|node| &node.region);
+    regions.next().is_some_and(|first| regions.any(|region| region != first))
 }
 
 pub(super) fn too_many_changes() -> AdminError {
