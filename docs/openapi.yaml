@@ -322,7 +322,7 @@ components:
         application/json:
           schema: { type: object, required: [settled], properties: { settled: { type: boolean } } }
     Renewed:
-      description: False if the slot of an enforced rule is lost.
+      description: False if a slot is lost, unless its rule was a shadow rule when it was reserved.
       content:
         application/json:
           schema: { type: object, required: [renewed], properties: { renewed: { type: boolean } } }

@@ -154,6 +154,22 @@ async fn a_sidecar_gives_the_declared_answers_at_a_node_that_restarts_without_a_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sidecar_is_degraded_while_its_node_has_no_quorum() {
+    let mut cluster = TestCluster::start(Plan::of_three(RULES)).await;
+    let (edge, deadline) = (TestEdge::start(cluster.clients(0)), Deadline::after(WITHIN));
+    (1..3).for_each(|node| cluster.kill(node));
+
+    let overview = async || edge.admin_http().get("/v1/overview").await.json();
+    while !overview().await["degraded"].as_str().is_some_and(|why| why.contains("no owner answers")) {
+        assert!(!deadline.passed(), "{}", overview().await);
+        post(&edge.http(), "closed").await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    assert_ne!(overview().await["name"], "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reservations_stay_valid_around_a_start_from_files() {
     let (folder, rules) =
         (tempfile::tempdir().unwrap(), "domain: api\nlimits: [{ name: a, limit: 9/day, post_paid: true }]");
