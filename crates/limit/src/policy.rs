@@ -376,7 +376,7 @@ impl Limit {
             == (&other.algorithm, other.n, other.period, other.billing_day, other.region_share)
     }
 
-    /// Whether both differ only in their numbers of tokens.
+    /// Whether both have the same algorithm, period and calendar.
     #[must_use]
     pub fn has_same_windows(&self, other: &Self) -> bool {
         let is_same_algorithm = if matches!(self.algorithm, Algorithm::FixedWindow(_)) {

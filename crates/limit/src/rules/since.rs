@@ -1,6 +1,6 @@
 //! When each limit last changed. A counter is converted to a new limit as of that time, which a later change of other
-//! rules or overrides must not move. Nor must a block, or another number of tokens in the same windows: the counter would carry
-//! its usage into a window that has renewed since.
+//! rules or overrides must not move. Where the counter's limits are all known, neither does a block, nor another number of tokens
+//! in the same windows. It would otherwise carry its usage into a window that has renewed since.
 //!
 //! Only a process that saw the change knows it. Any other takes the time of its first rule set.
 
@@ -116,6 +116,14 @@ impl ChangeTimes {
         Some(if exact_limit(rule, key).is_some() { of_override } else { of_limit.max(of_override) })
     }
 
+    /// The time of a counter under `rule`. `None` if it is blocked, and may have been charged under a plan beneath the block.
+    fn time_to_keep(&self, rule: &Rule, key: Key) -> Option<Stamp> {
+        let time = self.of_counter(rule, key, &rule.limit)?;
+        let is_blocked =
+            rule.options.overrides.as_ref().and_then(|table| table.exact_limit(key)).is_some_and(is_blocked);
+        (!is_blocked || time == self.by_rule.get(&rule.name)?.own).then_some(time)
+    }
+
     /// Each domain comes with the time and version of its rule set.
     fn between(
         (old, old_since, old_version): (&Domain, Stamp, RulesVersion),
@@ -123,11 +131,13 @@ impl ChangeTimes {
     ) -> Self {
         let known = old.options.change_times.as_deref();
         let first = known.map_or(old_since, |known| known.first);
+        // A rule set that this process has missed may have had other windows.
+        let is_next = version.0.checked_sub(old_version.0) == Some(1);
         let old_rules: BTreeMap<_, _> = old.rules.iter().map(|rule| (&rule.name, rule)).collect();
         let of_rule = |rule: &Arc<Rule>| {
             let before = known.and_then(|known| known.by_rule.get(&rule.name).copied());
             let before = before.unwrap_or(RuleTimes { own: old_since, networks: old_since });
-            let times = match old_rules.get(&rule.name).filter(|old| keeps_own_limit(old, rule)) {
+            let times = match old_rules.get(&rule.name).filter(|old| keeps_own_limit(old, rule, is_next)) {
                 Some(old) if network_limits(old).eq(network_limits(rule)) => before,
                 Some(_) => RuleTimes { networks: since, ..before },
                 None => RuleTimes { own: since, networks: since },
@@ -140,14 +150,15 @@ impl ChangeTimes {
             let changed = one.into_iter().flat_map(|one| one.exact_keys_that_differ_in(other));
             by_counter.extend(changed.take(CHANGED_OVERRIDES_MAX + 1).map(|key| (key, (since, version))));
         }
-        for (old, rule) in new.rules.iter().filter_map(|rule| Some((old_rules.get(&rule.name)?, rule))) {
+        let kept_rules = new.rules.iter().filter_map(|rule| Some((old_rules.get(&rule.name)?, rule)));
+        for (old, rule) in kept_rules.filter(|_| is_next) {
             for &key in old.overrides.keys().chain(rule.overrides.keys()) {
                 if let Some((time, _)) =
                     by_counter.get_mut(&key).filter(|(_, changed_in)| *changed_in == version)
                     && keeps_time(old, rule, key)
+                    && let Some(earlier) = known.map_or(Some(old_since), |known| known.time_to_keep(old, key))
                 {
-                    *time =
-                        known.and_then(|known| known.of_counter(old, key, &old.limit)).unwrap_or(old_since);
+                    *time = earlier;
                 }
             }
         }
@@ -194,13 +205,13 @@ fn may_reserve_more(old: &Rule, new: &Rule) -> bool {
         || new.limit.cap() < old.limit.cap()
 }
 
-/// Whether the counters that are now under the rule's own limit had the same before, leaving out the overrides of exact values.
-fn keeps_own_limit(old: &Rule, new: &Rule) -> bool {
-    (has_same_windows(&old.limit, &new.limit)
-        || (old.limit.has_same_parameters(&new.limit) && old.escrow == new.escrow))
+/// Whether the counters that are now under the rule's own limit had the same one or the same windows before, leaving out the overrides of exact values.
+fn keeps_own_limit(old: &Rule, new: &Rule, is_next: bool) -> bool {
+    let is_same = old.limit.has_same_parameters(&new.limit);
+    ((is_same && old.escrow == new.escrow) || (is_next && has_same_windows(&old.limit, &new.limit)))
         && network_limits(old).all(|(key, _)| new.overrides.contains_key(key))
         && network_limits(new).all(|(key, limit)| {
-            *limit != new.limit || old.overrides.get(key).is_some_and(|old| old.limit == *limit)
+            *limit != new.limit || (is_same && old.overrides.get(key).is_some_and(|old| old.limit == *limit))
         })
 }
 
@@ -213,7 +224,7 @@ fn keeps_time(old: &Rule, new: &Rule, key: Key) -> bool {
     !has_other_limits(old)
         && !has_other_limits(new)
         && (has_same_windows(before, after)
-            || (before.has_same_parameters(after) && new.local_share_ppm == 0))
+            || (before.has_same_parameters(after) && [old, new].iter().all(|rule| rule.local_share_ppm == 0)))
 }
 
 /// Whether both count in the same windows, so that the time of a change between them has no effect.
@@ -326,6 +337,24 @@ mod tests {
                 let book = book_after_overrides(first.iter().chain(later).copied());
                 assert_eq!(since_in(&book, "a"), expected, "{later:?}");
             }
+        }
+    }
+
+    #[test]
+    fn the_time_moves_if_the_counter_may_have_had_other_windows() {
+        let [daily, raised] = ["9/day, algorithm: fixed_window", "12/day, algorithm: fixed_window"];
+        let after = |sets: &[(&str, &str, &str)]| book_after_overrides(sets.iter().copied());
+        let network = "10.0.0.0/8";
+        let book =
+            after(&[(daily, network, "9/month"), (daily, network, "12/day"), (raised, network, "12/day")]);
+        assert_eq!(since_in(&book, "10.0.0.1"), 3);
+        let book = after(&[(daily, "a", "9/month"), (daily, "a", "blocked"), (daily, "b", "blocked")]);
+        assert_eq!(since_in(&book, "a"), 3);
+
+        for third in [(raised, "b", "9/day"), (daily, "a", "12/day")] {
+            let mut book = after(&[(daily, "b", "9/day"), (daily, "a", "9/month"), third]);
+            book.follow(&after(&[(daily, "b", "9/day")]));
+            assert_eq!(since_in(&book, "a"), 3, "{third:?}");
         }
     }
 
