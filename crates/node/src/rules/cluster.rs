@@ -30,7 +30,8 @@ pub(crate) struct ClusterRules {
     /// With `--follow-rules`, the task that proposes changes of the rule files.
     pub(crate) rule_file_sync: OnceLock<Arc<RuleFileSync>>,
     /// Keeps this node's changes from conflicting with each other.
-    pub(super) rewrite_lock: tokio::sync::Mutex<Streak>,
+    pub(super) rewrite_lock: tokio::sync::Mutex<()>,
+    pub(super) streak: parking_lot::Mutex<Streak>,
     pub(super) override_queue: OverrideQueue,
 }
 
@@ -57,6 +58,7 @@ impl ClusterRules {
             cache: None,
             rule_file_sync: OnceLock::new(),
             rewrite_lock: tokio::sync::Mutex::default(),
+            streak: parking_lot::Mutex::default(),
             override_queue: OverrideQueue::default(),
         }
     }

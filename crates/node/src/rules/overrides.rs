@@ -42,7 +42,10 @@ impl RuleStore {
         };
         let now_ms = agreed.map_or_else(now_ms, |wall| wall.0 / 1_000_000);
         (new.burst, new.expires_at_ms) = (burst, ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms)));
-        let store = |overrides| self.edit_overrides(&domain, actor, addition(overrides));
+        let store = |overrides| async {
+            self.yield_to_other_regions().await;
+            self.edit_overrides(&domain, actor, addition(overrides)).await
+        };
         let queue = match self {
             Self::Cluster { rules, .. } => &rules.override_queue,
             Self::Files(files) => &files.override_queue,
@@ -60,6 +63,7 @@ impl RuleStore {
         actor: &str,
     ) -> Result<RulesVersion, AdminError> {
         let target = StoredOverride::new(request.rule, request.attributes, String::new());
+        self.yield_to_other_regions().await;
         self.edit_overrides(&request.domain, actor, removal(target)).await
     }
 

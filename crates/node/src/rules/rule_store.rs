@@ -40,6 +40,17 @@ impl RuleStore {
         }
     }
 
+    /// Waits if this node has been changing rules without a pause, and the cluster has other regions.
+    pub(super) async fn yield_to_other_regions(&self) {
+        let Self::Cluster { rules, cluster } = self else { return };
+        let pause_end = || rules.streak.lock().pause_end().filter(|&end| Instant::now() < end);
+        while let Some(end) = pause_end()
+            && control_state(cluster).is_ok_and(|control| has_several_regions(&control))
+        {
+            sleep_until(end).await;
+        }
+    }
+
     /// Validates and activates one domain's rules. With `expected`, only if that is the active version.
     pub(crate) async fn put(
         &self,
@@ -146,11 +157,7 @@ pub(super) async fn rewrite_domain_text(
     edit: Arc<Rewrite>,
 ) -> Result<RulesVersion, AdminError> {
     let deadline = Instant::now() + REWRITE_TIMEOUT;
-    let mut streak =
-        timeout(REWRITE_TIMEOUT, rules.rewrite_lock.lock()).await.map_err(|_| too_many_changes())?;
-    if has_several_regions(&*control_state(cluster)?) {
-        sleep_until(streak.next_change_at(Instant::now())).await;
-    }
+    let _rewrite_lock = timeout(REWRITE_TIMEOUT, rules.rewrite_lock.lock()).await;
     if let Some(expected) = expected {
         await_version(rules, expected).await;
     }
@@ -176,8 +183,7 @@ pub(super) async fn rewrite_domain_text(
                 await_version(rules, current).await
             }
             result => {
-                streak.record(began, Instant::now());
-                return edited.and(result);
+                return edited.and(result).inspect(|_| rules.streak.lock().record(began, Instant::now()));
             }
         }
     }

@@ -17,10 +17,9 @@ const STREAK_MAX: Duration = Duration::from_millis(2_250);
 pub(super) struct Streak(Option<(Instant, Instant)>);
 
 impl Streak {
-    /// When the next change may begin.
-    pub(super) fn next_change_at(&self, now: Instant) -> Instant {
-        let long = self.0.filter(|&(began, ended)| ended - began >= STREAK_MAX);
-        long.map_or(now, |(_, ended)| now.max(ended + PAUSE))
+    /// When the next change may begin, if a pause is due.
+    pub(super) fn pause_end(&self) -> Option<Instant> {
+        self.0.filter(|&(began, ended)| ended - began >= STREAK_MAX).map(|(_, ended)| ended + PAUSE)
     }
 
     /// Records the attempt that made a change.
@@ -38,7 +37,7 @@ mod tests {
     fn pauses(gap_ms: u64) -> Vec<(u32, Duration)> {
         let (mut streak, mut now) = (Streak::default(), Instant::now());
         let pause_before = |nth| {
-            let began = streak.next_change_at(now);
+            let began = streak.pause_end().unwrap_or(now).max(now);
             let (pause, ended) = (began - now, began + Duration::from_millis(100));
             streak.record(began, ended);
             now = ended + Duration::from_millis(gap_ms);
