@@ -82,6 +82,7 @@ tests:
   - { series: 'leasehold_cluster_members_unreachable{instance="a"}', values: '3x30' }
   - { series: 'leasehold_rejected_requests_total{instance="a"}', values: '0+60x30' }
   - { series: 'leasehold_rules_errors{instance="a"}', values: '1x30' }
+  - { series: 'leasehold_upstream_rules_refused_total{instance="edge"}', values: '0+1x30' }
   - { series: 'leasehold_cluster_leader_changes_total{instance="a"}', values: '0+8x30' }
   - { series: 'leasehold_cluster_replicas{instance="a"}', values: '16x30' }
   - { series: 'leasehold_cluster_leader_changes_total{instance="b"}', values: '0+8x30' }
@@ -92,7 +93,7 @@ tests:
     exp_samples:
     - { labels: '{alertname="LeaseholdMembersUnreachable"}', value: 1 }
     - { labels: '{alertname="LeaseholdRejections"}', value: 1 }
-    - { labels: '{alertname="LeaseholdRulesRefused"}', value: 1 }
+    - { labels: '{alertname="LeaseholdRulesRefused"}', value: 2 }
     - { labels: '{alertname="LeaseholdLeadersMove"}', value: 1 }
 
 - name: lasting loss of redundancy, and one failover

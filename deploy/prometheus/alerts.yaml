@@ -112,7 +112,7 @@ groups:
       summary: "{{ $labels.instance }} receives requests for a domain without rules, and allows them all"
       description: A domain is spelled wrongly by a caller, or its rules were never applied.
   - alert: LeaseholdRulesRefused
-    expr: leasehold_rules_errors > 0
+    expr: leasehold_rules_errors > 0 or increase(leasehold_upstream_rules_refused_total[10m]) > 0
     labels: { severity: warning }
     annotations:
       summary: "{{ $labels.instance }} refused a rule set; the old one stays in force"
