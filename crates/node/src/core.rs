@@ -8,7 +8,7 @@ use leasehold_decide::{Decider, Delegate, Engine, Host, Readiness, RetryWindow, 
 use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos};
-use leasehold_service::{EventLog, KeyLimitLog, ReadinessGate, TrafficLog};
+use leasehold_service::{EventLog, ReadinessGate, TrafficLog};
 use leasehold_shard::Bounds;
 
 use crate::admin::stats::StatsCache;
@@ -17,7 +17,7 @@ use crate::clock;
 use crate::lease_service::EdgeNames;
 use crate::metrics::{Metrics, RuleMeters};
 use crate::rules::{ActiveRules, RuleStore, RulesInForce};
-use key_bound::KeyBoundAlarm;
+pub(crate) use key_bound::KeyBoundAlarm;
 
 /// The state shared by a node's client and admin APIs.
 #[derive(Debug)]
@@ -46,8 +46,6 @@ pub(crate) struct EngineHost {
     metrics: Arc<Metrics>,
     readiness_gate: Arc<ReadinessGate>,
     top_keys: Arc<TopKeys>,
-    /// Logs, at a bounded rate, that a domain is at its key bound.
-    key_limit_log: KeyLimitLog,
     key_bound_alarm: Arc<KeyBoundAlarm>,
 }
 
@@ -65,13 +63,12 @@ impl<A: NodeAuthority> Core<A> {
         let authority = Arc::new(authority);
         let readiness_gate = Arc::new(ReadinessGate::closed("starting"));
         let top_keys = Arc::new(top_keys);
-        let key_bound_alarm = Arc::new(KeyBoundAlarm::new(&rule_store));
+        let key_bound_alarm = Arc::new(KeyBoundAlarm::new(&rule_store, metrics.keys_refused.clone()));
         let host = EngineHost {
             rules: Arc::clone(&rules),
             metrics: Arc::clone(&metrics),
             readiness_gate: Arc::clone(&readiness_gate),
             top_keys: Arc::clone(&top_keys),
-            key_limit_log: KeyLimitLog::default(),
             key_bound_alarm: Arc::clone(&key_bound_alarm),
         };
         let demands_max = usize::try_from(bounds.items_max).unwrap_or(usize::MAX);
@@ -147,9 +144,7 @@ impl Host for EngineHost {
 
     /// Records that a new key was refused, because the domain is at its limit on counters.
     fn full(&self, domain: &str) {
-        self.metrics.keys_refused.inc();
         self.key_bound_alarm.refused(domain, clock::boot());
-        self.key_limit_log.note(domain, clock::boot());
     }
 }
 

@@ -26,7 +26,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use leasehold_decide::TopKeys;
-use leasehold_model::NodeId;
+use leasehold_model::{NodeId, TenantId};
 use leasehold_wire::lease::{NOT_READY_HEADER, REGION_HEADER, RETRY_WINDOW_HEADER};
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::proto::leasehold::v1::lease_service_server;
@@ -36,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::core::KeyBoundAlarm;
 use crate::rules::RulesInForce;
 use allowed_domains::AllowedDomains;
 pub(crate) use broker::Broker;
@@ -117,6 +118,7 @@ struct Shared<O> {
     meters: Arc<SidecarStreamMeters>,
     names: Arc<EdgeNames>,
     top_keys: Arc<TopKeys>,
+    key_bound_alarm: Arc<KeyBoundAlarm>,
     streams: Arc<Semaphore>,
     direct_streams: Semaphore,
     request_permits: Arc<Semaphore>,
@@ -130,19 +132,29 @@ impl<O: Owners> Shared<O> {
         self.was_ready.fetch_or(is_ready, Relaxed);
         is_ready
     }
+
+    /// A process with its own rules can use a domain that this node lacks.
+    fn report_key_bound(&self, tenant: TenantId) {
+        let active = self.rules.active();
+        let mut domains = active.iter().flat_map(|active| active.book.domains.values());
+        let name = domains
+            .find(|domain| domain.secret.tenant() == tenant)
+            .map_or("(unknown)", |domain| &domain.name);
+        self.key_bound_alarm.refused(name, crate::clock::boot());
+    }
 }
 
 impl<O: Owners> LeaseService<O> {
-    /// Requests go to `owners`, unless `broker` serves them. `telemetry` receives the metrics, sidecar names and hot keys.
+    /// Requests go to `owners`, unless `broker` serves them. `telemetry` receives the metrics, sidecar names, hot keys and refusals of new keys.
     pub(crate) fn new(
         node_info: NodeInfo,
         owners: Arc<O>,
         broker: Option<Broker>,
         rules: Arc<RulesInForce>,
-        telemetry: (Arc<SidecarStreamMeters>, Arc<EdgeNames>, Arc<TopKeys>),
+        telemetry: (Arc<SidecarStreamMeters>, Arc<EdgeNames>, Arc<TopKeys>, Arc<KeyBoundAlarm>),
         draining: CancellationToken,
     ) -> Self {
-        let (meters, names, top_keys) = telemetry;
+        let (meters, names, top_keys, key_bound_alarm) = telemetry;
         Self(Arc::new(Shared {
             node_info,
             owners,
@@ -157,6 +169,7 @@ impl<O: Owners> LeaseService<O> {
             meters,
             names,
             top_keys,
+            key_bound_alarm,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             direct_streams: Semaphore::new(DIRECT_STREAMS_MAX),
             request_permits: Arc::new(Semaphore::new(IN_FLIGHT_TOTAL_MAX)),

@@ -291,7 +291,12 @@ impl Node {
             Arc::clone(&core.authority),
             broker,
             Arc::clone(&core.rules),
-            (core.metrics.sidecar_streams(), Arc::clone(&core.edge_names), Arc::clone(&core.top_keys)),
+            (
+                core.metrics.sidecar_streams(),
+                Arc::clone(&core.edge_names),
+                Arc::clone(&core.top_keys),
+                Arc::clone(&core.key_bound_alarm),
+            ),
             draining.clone(),
         );
         let (relay, relaying) = (leases.relay(), leases.clone().relay_notices(stop.clone()));

@@ -29,7 +29,8 @@ impl<O: Owners> SimulatedService<O> {
     /// Outside a tokio runtime.
     pub fn start(NodeId(node): NodeId, region: String, secret: KeySecret, owners: O) -> Self {
         let (metrics, draining) = (Arc::new(Metrics::new()), CancellationToken::new());
-        let telemetry = (metrics.sidecar_streams(), Arc::default(), Arc::new(TopKeys::new(false)));
+        let telemetry =
+            (metrics.sidecar_streams(), Arc::default(), Arc::new(TopKeys::new(false)), Arc::default());
         let rules = Arc::new(RulesInForce::without_rules(String::new(), secret, metrics, None));
         let service = LeaseService::new(
             NodeInfo { node, name: node.to_string(), region, allows_reset: true },

@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use leasehold_tests::TestEdge;
 use leasehold_tests::cluster::{Plan, TestCluster};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -82,4 +83,20 @@ async fn the_key_bound_is_named_in_the_reply_the_log_the_metrics_and_the_health_
     assert!(cluster.admin_http(0).get("/metrics").await.text().contains("leasehold_keys_refused_total 1"));
     wait_for_health(&cluster, 1, &["FAIL keys n0: domain shop has no room for new keys"]).await;
     assert!(cluster.printed(0).contains("counters.keys_per_domain_max"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_key_bound_raises_its_alarm_for_the_keys_of_a_sidecar() {
+    let config = "counters: { keys_per_domain_max: 1 }\n".to_owned();
+    let cluster = TestCluster::start(Plan { config, shards: Some(1), ..Plan::of_three(RULES) }).await;
+    assert!(take(&cluster, 0, "ten", "first").await);
+    let sidecar = TestEdge::start(cluster.clients(0));
+
+    let reply = sidecar
+        .http()
+        .post("/v1/check", &json!({ "domain": "shop", "attributes": { "ten": "second" } }))
+        .await;
+
+    assert!(reply.text().contains("no room for new keys"), "{}", reply.text());
+    wait_for_health(&cluster, 1, &["FAIL keys", "domain shop has no room for new keys"]).await;
 }

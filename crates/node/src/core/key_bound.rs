@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use leasehold_cluster::{Alarm, Cluster};
 use leasehold_model::{BootTime, Nanos};
+use leasehold_service::KeyLimitLog;
 use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
 
 use crate::rules::RuleStore;
 
@@ -13,23 +15,27 @@ const ALARM_DURATION: Nanos = Nanos::from_secs(30);
 /// How often the alarm is renewed while refusals continue.
 const RENEW_EVERY: Nanos = Nanos::from_secs(1);
 
-/// Tracks recent refusals at the key limit, and reports them.
+/// Counts and logs refusals at the key limit, also those of sidecars' requests, and raises the alarm.
 #[derive(Debug, Default)]
 pub(crate) struct KeyBoundAlarm {
     cluster: Option<Cluster>,
     last: Mutex<Option<(BootTime, String)>>,
+    refusals: Counter,
+    log: KeyLimitLog,
 }
 
 impl KeyBoundAlarm {
-    pub(crate) fn new(rule_store: &RuleStore) -> Self {
+    pub(crate) fn new(rule_store: &RuleStore, refusals: Counter) -> Self {
         let cluster = match rule_store {
             RuleStore::Files(_) => None,
             RuleStore::Cluster { cluster, .. } => Some(cluster.clone()),
         };
-        Self { cluster, last: Mutex::default() }
+        Self { cluster, refusals, ..Self::default() }
     }
 
     pub(crate) fn refused(&self, domain: &str, now: BootTime) {
+        self.refusals.inc();
+        self.log.note(domain, now);
         let mut last = self.last.lock();
         if last.as_ref().is_some_and(|(at, _)| now.since(*at) < RENEW_EVERY) {
             return;

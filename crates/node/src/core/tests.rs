@@ -146,15 +146,8 @@ async fn a_node_without_rules_reports_the_reason() {
     let rules =
         Arc::new(RulesInForce::without_rules("nowhere".to_owned(), secret, Arc::clone(&metrics), None));
     let readiness_gate = Arc::new(ReadinessGate::closed("waiting for the seed nodes"));
-    let (top_keys, key_limit_log) = (Arc::new(TopKeys::new(false)), KeyLimitLog::default());
-    let host = EngineHost {
-        rules,
-        metrics,
-        readiness_gate,
-        top_keys,
-        key_limit_log,
-        key_bound_alarm: Arc::default(),
-    };
+    let top_keys = Arc::new(TopKeys::new(false));
+    let host = EngineHost { rules, metrics, readiness_gate, top_keys, key_bound_alarm: Arc::default() };
     let authority = Arc::new(LocalAuthority::new(Bounds::default()));
     let answered = Engine::new(host, authority, DEMANDS_MAX).check(&request(&[], 1), None).await;
     let Err(CheckError::Overloaded { reason, .. }) = answered else { panic!("{answered:?}") };

@@ -345,6 +345,7 @@ impl<O: Owners> SidecarStream<O> {
                 meters.leased_tokens.inc_by(leased.granted);
                 meters.directly_charged_tokens.inc_by(leased.sync);
             }
+            Outcome::Refused(Refusal::KeysFull(tenant)) => self.shared.report_key_bound(*tenant),
             Outcome::Unanswered(_) => drop(meters.unanswered.inc()),
             Outcome::Acquired(_) | Outcome::Refunded(_) | Outcome::Reset(_) | Outcome::Refused(_) => {}
         }
