@@ -66,6 +66,7 @@ pub(in crate::commands) struct Overview {
     pub(in crate::commands) role: String,
     pub(in crate::commands) version: String,
     pub(in crate::commands) uptime_ms: u64,
+    pub(in crate::commands) now_unix_ms: u64,
     pub(in crate::commands) ready: bool,
     /// Why not ready.
     pub(in crate::commands) reason: Option<String>,

@@ -17,6 +17,9 @@ const LISTED_NAMES_MAX: usize = 4;
 /// With more skew, calendar windows start at visibly different times. NTP keeps clocks within a few milliseconds.
 const CLOCK_SKEW_US_MAX: u64 = 500_000;
 
+/// As in the log and in `doctor`.
+const CERTIFICATE_WARNING_DAYS: u64 = 14;
+
 /// A member's warning that begins with one of these words and a colon is an *alarm*: a fault that the node
 /// has detected. The word becomes the name of the check.
 const ALARMS: [(&str, Severity); 8] = [
@@ -69,11 +72,13 @@ pub(in crate::commands) fn find_problems(report: &ServerReport) -> Vec<Problem> 
     problems.extend(counters(report, Severity::Failure));
     problems.extend(disk(report));
     problems.extend(refused_rules(report));
+    problems.extend(certificates(report));
     problems.extend(clocks(report));
     problems.extend(refill(report));
     if let Some(cluster) = &report.cluster {
         let names = NodeNames::of(cluster);
         problems.extend(nodes(cluster, &names));
+        problems.extend(gossip(cluster, &names));
         problems.extend(control(cluster));
         problems.extend(shards(cluster));
         problems.extend(rules(cluster, &names));
@@ -95,6 +100,7 @@ pub(in crate::commands) fn find_own_problems(report: &ServerReport) -> Vec<Probl
     problems.extend(counters(report, Severity::Warning));
     problems.extend(disk(report));
     problems.extend(refused_rules(report));
+    problems.extend(certificates(report));
     problems.sort_by_key(|problem| problem.severity);
     problems
 }
@@ -156,6 +162,16 @@ fn nodes(cluster: &pb::ClusterResponse, names: &NodeNames) -> Option<Problem> {
         format!("start {it} again; if a node is gone for good: leasehold members dead {first}")
     };
     Some(Problem::new(Severity::Failure, "nodes", message, next_step))
+}
+
+/// Members that respond, but are not heard by gossip.
+fn gossip(cluster: &pb::ClusterResponse, names: &NodeNames) -> Option<Problem> {
+    let unheard = cluster.members.iter().filter(|member| member.id != cluster.node && !member.live);
+    let unheard = unheard.filter(|member| state(member) == State::Active);
+    let unheard: Vec<_> = unheard.map(|member| names.name_or_dash(member.id)).collect();
+    let message = format!("gossip does not hear {}", name_list(&unheard));
+    let next_step = "if this lasts, let UDP through both ways, and give all nodes the same gossip key";
+    (!unheard.is_empty()).then(|| Problem::new(Severity::Warning, "gossip", message, next_step))
 }
 
 /// A control group without a leader, which blocks changes to rules, members and the shard map.
@@ -265,6 +281,18 @@ fn refused_rules(report: &ServerReport) -> Option<Problem> {
     let has_errors = report.metrics.value("leasehold_rules_errors")? > 0.0;
     let message = "its newest rules have errors, and are not in force";
     has_errors.then(|| Problem::new(Severity::Warning, "rules", message, "leasehold rules status"))
+}
+
+/// A certificate of the queried process, or of its CA, that expires soon.
+#[expect(clippy::cast_precision_loss, reason = "a Unix time in seconds is exact")]
+fn certificates(report: &ServerReport) -> Option<Problem> {
+    let soon = (report.overview.now_unix_ms / 1_000 + CERTIFICATE_WARNING_DAYS * 86_400) as f64;
+    let mut expiries = report.metrics.of("leasehold_certificate_expiry_timestamp_seconds");
+    let message = format!("its certificate or its CA's expires within {CERTIFICATE_WARNING_DAYS} days");
+    let next_step = "renew it; `leasehold doctor` there shows which";
+    expiries
+        .any(|expiry| expiry.value <= soon)
+        .then(|| Problem::new(Severity::Warning, "certs", message, next_step))
 }
 
 /// Decommissions that cannot finish.

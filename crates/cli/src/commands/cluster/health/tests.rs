@@ -122,6 +122,23 @@ fn rules_that_were_refused_are_a_warning() {
 }
 
 #[test]
+fn a_node_that_answers_but_is_not_heard_by_gossip_is_a_warning() {
+    check(|cluster| cluster.members[1].live = false, &["Warning gossip: gossip does not hear node-2"]);
+}
+
+#[test]
+fn a_certificate_that_expires_soon_is_a_warning() {
+    for (days_left, expected) in [(15, &[][..]), (13, &["Warning certs"])] {
+        let expiry = (100 + days_left) * 86_400;
+        let page = format!("leasehold_certificate_expiry_timestamp_seconds{{certificate=\"own\"}} {expiry}");
+        let change = |report: &mut ServerReport| {
+            (report.overview.now_unix_ms, report.metrics) = (100 * 86_400_000, MetricsPage::read(&page));
+        };
+        check_this_node(change, expected);
+    }
+}
+
+#[test]
 fn dead_and_drained_nodes_are_not_problems() {
     check(
         |cluster| {
