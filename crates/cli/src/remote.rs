@@ -3,6 +3,7 @@
 mod addresses;
 mod fetch;
 
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -137,7 +138,9 @@ impl Remote {
         };
         let connected = addresses::connect_to_name(endpoint, timeout, connect).await;
         let channel = connected.map_err(|error| {
-            let next = if is_tls {
+            let next = if is_tls && is_unanswered(&error) {
+                format!("start that server, or name another with {flag}")
+            } else if is_tls {
                 "check that --ca signed the server's certificate; for mTLS, add --cert and --key".to_owned()
             } else {
                 format!(
@@ -258,4 +261,11 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let amount: u64 = amount.parse().map_err(|_| "write a whole number before the unit, for example 10s")?;
     let millis = amount.checked_mul(unit_millis).ok_or("it is too long")?;
     Ok(Duration::from_millis(millis))
+}
+
+/// Whether a connection failed before any certificate could matter.
+fn is_unanswered(error: &anyhow::Error) -> bool {
+    use ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+    let mut kinds = error.chain().filter_map(|cause| Some(cause.downcast_ref::<io::Error>()?.kind()));
+    kinds.any(|kind| matches!(kind, ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut))
 }

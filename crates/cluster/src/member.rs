@@ -411,7 +411,7 @@ impl Inner {
         if self.drained.load(Ordering::SeqCst) {
             return Err(
                 "the node is drained: it gives up every shard that another node can lead; end it with \
-                        `leasehold members activate`, or restart the node"
+                        `leasehold members activate NODE`, or restart the node"
                     .to_owned(),
             );
         }

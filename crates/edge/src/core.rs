@@ -176,7 +176,7 @@ impl SharedState {
                     && let Ok(Err(error)) =
                         leasehold_task::spawn_blocking(move || write_cache(&path, &node_rules)).await
                 {
-                    tracing::warn!(%error, "cannot write rules.cache");
+                    tracing::warn!(%error, path = cache.as_ref().map(tracing::field::debug), "cannot write rules.cache");
                 }
             }
             tokio::select! {

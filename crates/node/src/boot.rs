@@ -101,7 +101,7 @@ pub(crate) fn security(config: &Config) -> Result<Security, StartError> {
             name.display_name()
         )),
         (Some(name), Some(cluster)) if name.cluster != cluster.name => wrong(format!(
-            "it is of cluster {:?}, and cluster.name is {:?}; make one with --cluster {}",
+            "it is of cluster {:?}, and cluster.name is {:?}; correct that name, or make one with --cluster {}",
             name.cluster, cluster.name, cluster.name
         )),
         _ => Ok(security),

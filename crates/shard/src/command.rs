@@ -303,7 +303,9 @@ pub enum Refusal {
     #[error("the domain holds as many counters as it may; they are dropped as they refill")]
     KeysFull(TenantId),
     /// The id is new, and its reply would exceed the tenant's reply cache limit.
-    #[error("the domain has as many request ids to remember as it may; retry later or without an id")]
+    #[error(
+        "the domain has as many request ids to remember as it may; retry later or without an id, or raise counters.request_ids_per_domain_max"
+    )]
     RepliesFull(TenantId),
     /// The id was used by a different command.
     #[error("the request id was used for a different request")]

@@ -130,6 +130,11 @@ fn examine(
             data::check_directory(&cluster.data, findings);
         }
     }
+    if let ProcessConfig::Edge(edge) = process_config
+        && let Some(path) = &edge.rules.cache
+    {
+        files::rule_cache(path, findings);
+    }
     block_on(async {
         let credentials = certificates::examine(process_config, findings).await;
         let running = ports::examine(process_config, timeout, findings).await;

@@ -64,6 +64,14 @@ impl Remote {
         })
     }
 
+    /// Whether `GET path` is answered with 404.
+    pub(crate) async fn lacks(&self, path: &str) -> bool {
+        matches!(
+            tokio::time::timeout(self.timeout, self.page(path)).await,
+            Ok(Ok((StatusCode::NOT_FOUND, _)))
+        )
+    }
+
     async fn page(&self, path: &str) -> anyhow::Result<(StatusCode, Bytes)> {
         send(&self.channel, Request::get(path).body(Body::empty())?).await
     }

@@ -356,3 +356,48 @@ fn top_with_a_count_fails_if_every_poll_does() {
         assert_eq!(operate(&dev.admin, &top).0, 0);
     }
 }
+
+#[test]
+fn the_doctor_and_health_name_the_real_fault_of_a_sidecar_with_certificates() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path().to_str().unwrap();
+    for words in ["init --cluster prod", "issue node n", "issue edge e --domain api"] {
+        let words: Vec<_> = ["certs"].into_iter().chain(words.split(' ')).chain(["--dir", dir]).collect();
+        assert!(run(&words).status.success());
+    }
+    let tls =
+        |name| format!("tls: {{ ca: {dir}/ca.pem, certificate: {dir}/{name}.pem, key: {dir}/{name}.key }}");
+    let [node_clients, node_admin, clients, admin] = [(); 4].map(|()| own_port());
+    let listen = |clients, admin| format!("clients: {{ listen: {clients} }}\nadmin: {{ listen: {admin} }}");
+    let rules = file(&folder, "rules.yaml", RULES);
+    let node = file(
+        &folder,
+        "node.yaml",
+        &format!("{}\n{}\nrules: {rules}\n", listen(node_clients, node_admin), tls("node-n")),
+    );
+    let upstreams = format!("upstreams: ['https://{node_clients}', 'https://{node_admin}']");
+    let cache = format!("rules: {{ cache: {rules}/cache }}");
+    let edge =
+        file(&folder, "edge.yaml", &[listen(clients, admin), tls("edge-e"), upstreams, cache].join("\n"));
+
+    let down =
+        run(&["health", "--admin", &format!("https://{node_admin}"), "--ca", &format!("{dir}/ca.pem")]);
+    assert!(String::from_utf8_lossy(&down.stderr).contains("start that server"), "{down:?}");
+
+    let _running = [["node", "--config", &node], ["edge", "--config", &edge]]
+        .map(|words| KillOnDrop(leasehold(&words).stderr(Stdio::null()).spawn().unwrap()));
+    let expected = [
+        format!("{admin}: leasehold runs here"),
+        format!("{node_clients} answers and is ready"),
+        format!("{node_admin} is not a port for clients"),
+        "is not a directory that this user can write to".to_owned(),
+    ];
+    let began = now();
+    loop {
+        let said = stdout(&run(&["doctor", &edge])).split_whitespace().collect::<Vec<_>>().join(" ");
+        if expected.iter().all(|line| said.contains(line)) {
+            break;
+        }
+        assert!(began.elapsed() < Duration::from_secs(30), "{said}");
+    }
+}

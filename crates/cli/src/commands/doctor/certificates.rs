@@ -100,7 +100,7 @@ fn check_identity(name: &Name, expected: &ExpectedIdentity<'_>, findings: &mut F
     if let Some(cluster) = expected.cluster.filter(|cluster| **cluster != name.cluster) {
         let message =
             format!("the certificate is of the cluster {:?}, and this is {cluster:?}", name.cluster);
-        return findings.fail("certs", message, "issue one by this cluster's CA");
+        return findings.fail("certs", message, "correct cluster.name, or issue one by this cluster's CA");
     }
     findings.ok(
         "certs",

@@ -1,4 +1,4 @@
-//! Checks the rule files and the gossip key that a configuration names.
+//! Checks the rule files, the rule cache and the gossip key that a configuration names.
 //!
 //! Each result, whether it passes, warns or fails, is added to the [`Findings`] that `doctor` prints.
 
@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use leasehold_node::{ClusterConfig, Config, gossip_keys_of};
+use rustix::fs::{Access, access};
 
 use super::Findings;
 use crate::commands::rules::lint;
@@ -35,7 +36,11 @@ pub(super) fn rules(config: &Config, findings: &mut Findings) {
         Ok((0, _)) => findings.fail("rules", format!("{name}: there is no *.yaml file in it"), "add one"),
         Ok((_, (domains, mistakes))) if mistakes.is_empty() => {
             let rules = domains.iter().map(|(_, domain)| domain.rules.len()).sum();
-            let only = if in_cluster { "; they apply only when the cluster is created" } else { "" };
+            let only = if in_cluster {
+                "; they apply only when the cluster is created, or with --follow-rules"
+            } else {
+                ""
+            };
             findings.ok(
                 "rules",
                 format!("{name}: {} in {}{only}", plural(rules, "rule"), plural(domains.len(), "domain")),
@@ -45,6 +50,20 @@ pub(super) fn rules(config: &Config, findings: &mut Findings) {
             findings.fail("rules", format!("{name}: {}", plural(mistakes.len(), "mistake")), next_step);
         }
     }
+}
+
+/// The file in which a sidecar keeps its rules. It creates missing directories.
+pub(super) fn rule_cache(path: &Path, findings: &mut Findings) {
+    let parent = path.ancestors().skip(1).find(|parent| parent.exists()).unwrap_or(Path::new("."));
+    let problem = if path.exists() && !path.is_file() {
+        "it is not a file".to_owned()
+    } else if !parent.is_dir() || access(parent, Access::WRITE_OK).is_err() {
+        format!("{} is not a directory that this user can write to", parent.display())
+    } else {
+        return findings.ok("rules", format!("{} can be written", path.display()));
+    };
+    let next_step = "name another file in rules.cache; without one, a restart in an outage finds no rules";
+    findings.warn("rules", format!("{}: {problem}", path.display()), next_step);
 }
 
 /// The key that encrypts gossip.

@@ -153,6 +153,9 @@ async fn handshake(seed: &str, credentials: &Credentials, peer_timeout: Duration
         Ok(()) => {
             findings.ok("certs", format!("{seed}: a node of our cluster, and it accepts our certificate"))
         }
+        Err(why) if why.kind() == io::ErrorKind::TimedOut => {
+            findings.fail("certs", format!("{seed}: {why}"), "see whether that node is frozen or overloaded");
+        }
         Err(why) => findings.fail(
             "certs",
             format!("{seed}: {why}"),
@@ -219,10 +222,15 @@ async fn upstream(
                 let url = &*address.to_string();
                 let remote =
                     Remote::connect(ConnectOptions { url, flag: "upstreams", certificates, timeout }).await?;
-                remote.get("/readyz").await
+                remote.get("/readyz").await?;
+                Ok::<_, Failure>(remote.lacks("/v1/check").await)
             };
             match readiness.await {
-                Ok(_) => findings.ok("nodes", format!("{address} answers and is ready")),
+                Ok(true) => {
+                    let next_step = "name the node's clients.listen in upstreams, 7600 by default";
+                    findings.fail("nodes", format!("{address} is not a port for clients"), next_step);
+                }
+                Ok(false) => findings.ok("nodes", format!("{address} answers and is ready")),
                 Err(failure) => findings.fail("nodes", output::in_one_line(&failure.error), next_step),
             }
         }
@@ -248,7 +256,7 @@ async fn check_cluster(running: &RunningProcess, peer_timeout: Duration, finding
     }
     for node in &report.overview.nodes {
         if let (Some(offset), Some(error)) = (node.clock_offset_us, node.clock_error_us)
-            && Some(node.id) != report.cluster.as_ref().map(|cluster| cluster.node)
+            && report.cluster.as_ref().is_some_and(|cluster| cluster.node != node.id)
         {
             check_clock_skew(&node.name, offset, error, findings);
         }

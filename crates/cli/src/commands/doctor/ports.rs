@@ -102,6 +102,12 @@ async fn admin_port(
         remote.get_json("/v1/status").await
     };
     let Ok(status) = request.await else {
+        // A sidecar's own certificate may not read its status. The handshake shows that the port is of this cluster.
+        let is_live = async { running.connect(timeout).await?.get("/livez").await };
+        if running.admin.starts_with("https://") && is_live.await.is_ok() {
+            findings.ok("ports", format!("{address}: leasehold runs here"));
+            return Some(running);
+        }
         report_bind(&listener, Err(io::ErrorKind::AddrInUse.into()), None, findings);
         return None;
     };
