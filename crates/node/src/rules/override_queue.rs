@@ -68,6 +68,15 @@ impl OverrideQueue {
         }
     }
 
+    /// Runs another change of overrides between those that store some.
+    pub(super) async fn in_turn<T>(
+        &self,
+        change: impl Future<Output = Result<T, AdminError>>,
+    ) -> Result<T, AdminError> {
+        let _turn = timeout(REWRITE_TIMEOUT, self.turn.lock()).await.map_err(|_| too_many_changes())?;
+        change.await
+    }
+
     fn push(&self, queued: &Arc<Queued>) {
         let mut waiting = self.waiting.lock();
         waiting.retain(|other| other.strong_count() > 0);

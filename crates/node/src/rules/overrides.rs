@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::RuleStore;
+use super::override_queue::OverrideQueue;
 use super::rule_store::{control_state, rewrite_domain_text, run_blocking};
 use crate::clock;
 
@@ -46,12 +47,8 @@ impl RuleStore {
             self.yield_to_other_regions().await;
             self.edit_overrides(&domain, actor, addition(overrides)).await
         };
-        let queue = match self {
-            Self::Cluster { rules, .. } => &rules.override_queue,
-            Self::Files(files) => &files.override_queue,
-        };
         match self.in_force().require_domain(&domain) {
-            Ok(known) => queue.store(&known, actor, new, store).await,
+            Ok(known) => self.override_queue().store(&known, actor, new, store).await,
             // A node of a cluster may not have heard of the domain yet.
             Err(_) => store(vec![new]).await,
         }
@@ -63,8 +60,18 @@ impl RuleStore {
         actor: &str,
     ) -> Result<RulesVersion, AdminError> {
         let target = StoredOverride::new(request.rule, request.attributes, String::new());
-        self.yield_to_other_regions().await;
-        self.edit_overrides(&request.domain, actor, removal(target)).await
+        let remove = async {
+            self.yield_to_other_regions().await;
+            self.edit_overrides(&request.domain, actor, removal(target)).await
+        };
+        self.override_queue().in_turn(remove).await
+    }
+
+    fn override_queue(&self) -> &OverrideQueue {
+        match self {
+            Self::Cluster { rules, .. } => &rules.override_queue,
+            Self::Files(files) => &files.override_queue,
+        }
     }
 
     pub(crate) async fn overrides(&self, domain: &str) -> Result<Vec<ListedOverride>, AdminError> {

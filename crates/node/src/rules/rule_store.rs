@@ -43,8 +43,8 @@ impl RuleStore {
     /// Waits if this node has been changing rules without a pause, and the cluster has other regions.
     pub(super) async fn yield_to_other_regions(&self) {
         let Self::Cluster { rules, cluster } = self else { return };
-        let pause_end = || rules.streak.lock().pause_end().filter(|&end| Instant::now() < end);
-        while let Some(end) = pause_end()
+        let pause_end = rules.streak.lock().pause_end();
+        if let Some(end) = pause_end
             && control_state(cluster).is_ok_and(|control| has_several_regions(&control))
         {
             sleep_until(end).await;
