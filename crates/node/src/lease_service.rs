@@ -26,7 +26,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use leasehold_decide::TopKeys;
-use leasehold_model::{NodeId, TenantId};
+use leasehold_model::NodeId;
 use leasehold_wire::lease::{NOT_READY_HEADER, REGION_HEADER, RETRY_WINDOW_HEADER};
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::proto::leasehold::v1::lease_service_server;
@@ -131,16 +131,6 @@ impl<O: Owners> Shared<O> {
         let is_ready = self.owners.is_ready();
         self.was_ready.fetch_or(is_ready, Relaxed);
         is_ready
-    }
-
-    /// A process with its own rules can use a domain that this node lacks.
-    fn report_key_bound(&self, tenant: TenantId) {
-        let active = self.rules.active();
-        let mut domains = active.iter().flat_map(|active| active.book.domains.values());
-        let name = domains
-            .find(|domain| domain.secret.tenant() == tenant)
-            .map_or("(unknown)", |domain| &domain.name);
-        self.key_bound_alarm.refused(name, crate::clock::boot());
     }
 }
 

@@ -48,8 +48,10 @@ impl Metrics {
         let sidecar_streams = Arc::new(SidecarStreamMeters::register(&mut registry));
         let ledger = Arc::new(LedgerCollector::default());
         registry.register_collector(Box::new(Arc::clone(&ledger)));
-        let (keys_refused, help) =
-            (Counter::default(), "Checks with a new key that found its domain or shard at its bound");
+        let (keys_refused, help) = (
+            Counter::default(),
+            "Requests with a new key that found its domain or shard at its bound, those of sidecars included",
+        );
         registry.register("leasehold_keys_refused", help, keys_refused.clone());
         Self {
             shared: leasehold_service::metrics::Metrics::new(registry, keys_help),

@@ -15,8 +15,8 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use leasehold_decide::{ProposeError, Region, top_keys};
 use leasehold_lease::EdgeId;
 use leasehold_lease::recall::Notice;
-use leasehold_model::NodeId;
 use leasehold_model::future::box_in_place;
+use leasehold_model::{NodeId, TenantId};
 use leasehold_shard::{Refusal, Reply};
 use leasehold_wire::lease::{
     Answer, BatchedRequest, COPIES_LEVEL, DIRECT_LEVEL, Hello, KeySample, LeaseProtoError, Outcome,
@@ -95,6 +95,8 @@ pub(super) struct SidecarStream<O> {
     /// The sidecar will send no more requests.
     requests_ended: bool,
     has_logged_forbidden: bool,
+    /// The domain that was last at its key bound. A flood of new keys must not search all domains for each.
+    full_domain: Option<(TenantId, Arc<str>)>,
 }
 
 impl<O: Owners> SidecarStream<O> {
@@ -125,6 +127,7 @@ impl<O: Owners> SidecarStream<O> {
             not_ready_due: false,
             requests_ended: false,
             has_logged_forbidden: false,
+            full_domain: None,
         }
     }
 
@@ -345,11 +348,23 @@ impl<O: Owners> SidecarStream<O> {
                 meters.leased_tokens.inc_by(leased.granted);
                 meters.directly_charged_tokens.inc_by(leased.sync);
             }
-            Outcome::Refused(Refusal::KeysFull(tenant)) => self.shared.report_key_bound(*tenant),
+            Outcome::Refused(Refusal::KeysFull(tenant)) => self.report_key_bound(*tenant),
             Outcome::Unanswered(_) => drop(meters.unanswered.inc()),
             Outcome::Acquired(_) | Outcome::Refunded(_) | Outcome::Reset(_) | Outcome::Refused(_) => {}
         }
         self.answers.push_back(answer);
+    }
+
+    fn report_key_bound(&mut self, tenant: TenantId) {
+        self.full_domain.take_if(|(known, _)| *known != tenant);
+        let (_, name) = self.full_domain.get_or_insert_with(|| {
+            let active = self.shared.rules.active();
+            let mut domains = active.iter().flat_map(|active| active.book.domains.values());
+            // A process with its own rules can use a domain that this node lacks.
+            let domain = domains.find(|domain| domain.secret.tenant() == tenant);
+            (tenant, domain.map_or_else(|| "(unknown)".into(), |domain| Arc::clone(&domain.name)))
+        });
+        self.shared.key_bound_alarm.refused(name, clock::boot());
     }
 
     fn count(&self, asks: &RequestBatch) {

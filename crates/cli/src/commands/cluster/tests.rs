@@ -79,6 +79,7 @@ pub(in crate::commands) fn three_nodes() -> pb::ClusterResponse {
     cluster.members.truncate(3);
     for member in &mut cluster.members {
         (member.answers, member.keys, member.rules_version) = (true, Some(12), Some(4));
+        member.live = true;
         member.set_standing(pb::Standing::Active);
     }
     let shard = |shard| pb::ShardStatus {

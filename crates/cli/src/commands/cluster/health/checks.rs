@@ -288,11 +288,9 @@ fn refused_rules(report: &ServerReport) -> Option<Problem> {
 fn certificates(report: &ServerReport) -> Option<Problem> {
     let soon = (report.overview.now_unix_ms / 1_000 + CERTIFICATE_WARNING_DAYS * 86_400) as f64;
     let mut expiries = report.metrics.of("leasehold_certificate_expiry_timestamp_seconds");
-    let message = format!("its certificate or its CA's expires within {CERTIFICATE_WARNING_DAYS} days");
-    let next_step = "renew it; `leasehold doctor` there shows which";
-    expiries
-        .any(|expiry| expiry.value <= soon)
-        .then(|| Problem::new(Severity::Warning, "certs", message, next_step))
+    let which = &expiries.find(|expiry| expiry.value <= soon)?.labels;
+    let message = format!("{which} expires within {CERTIFICATE_WARNING_DAYS} days");
+    Some(Problem::new(Severity::Warning, "certs", message, "renew it; it is reloaded without a restart"))
 }
 
 /// Decommissions that cannot finish.
