@@ -64,12 +64,10 @@ impl Remote {
         })
     }
 
-    /// Whether `GET path` is answered with 404.
+    /// Whether an empty `POST path` is answered with 404.
     pub(crate) async fn lacks(&self, path: &str) -> bool {
-        matches!(
-            tokio::time::timeout(self.timeout, self.page(path)).await,
-            Ok(Ok((StatusCode::NOT_FOUND, _)))
-        )
+        let answer = tokio::time::timeout(self.timeout, self.post(path, &[], Bytes::new())).await;
+        matches!(answer, Ok(Ok((StatusCode::NOT_FOUND, _))))
     }
 
     async fn page(&self, path: &str) -> anyhow::Result<(StatusCode, Bytes)> {

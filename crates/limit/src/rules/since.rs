@@ -1,6 +1,6 @@
 //! When each limit last changed. A counter is converted to a new limit as of that time, which a later change of other
-//! rules or overrides must not move. Where the counter's limits are all known, neither does a block, nor another number of tokens
-//! in the same windows. It would otherwise carry its usage into a window that has renewed since.
+//! rules or overrides must not move. A block, or another number of tokens in the same windows, moves it only if the counter may
+//! have had yet another limit. A later time can carry its usage into a window that has renewed since.
 //!
 //! Only a process that saw the change knows it. Any other takes the time of its first rule set.
 
@@ -205,7 +205,8 @@ fn may_reserve_more(old: &Rule, new: &Rule) -> bool {
         || new.limit.cap() < old.limit.cap()
 }
 
-/// Whether the counters that are now under the rule's own limit had the same one or the same windows before, leaving out the overrides of exact values.
+/// Whether the counters that are now under the rule's own limit had the same one or the same windows before, leaving out
+/// the overrides of exact values. `is_next`: no rule set lies between the two.
 fn keeps_own_limit(old: &Rule, new: &Rule, is_next: bool) -> bool {
     let is_same = old.limit.has_same_parameters(&new.limit);
     ((is_same && old.escrow == new.escrow) || (is_next && has_same_windows(&old.limit, &new.limit)))
