@@ -23,7 +23,7 @@ use crate::files::read_text;
 pub use handshakes::handshake_logger;
 // Reads the file named by `LEASEHOLD_ROLES`, which assigns roles to certificates.
 pub use roles::role_map;
-pub use watch::{CertificateFiles, CertificateWatch, RELOADED_WITHIN, Watch};
+pub use watch::{CertificateFiles, CertificateWatch, EXPIRY_WARNING_SECONDS, RELOADED_WITHIN, Watch};
 
 /// The largest PEM file, enough for dozens of certificates.
 const PEM_BYTES_MAX: usize = 256 << 10;

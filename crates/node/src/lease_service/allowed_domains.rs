@@ -64,15 +64,17 @@ impl AllowedDomains {
             RequestKind::Refund(_) | RequestKind::Reset(_) | RequestKind::Later => false,
         });
         let tags = removed.map(|ask| ask.tag).collect();
-        let tenant = limits[index].spec.tenant;
-        let named = active
-            .and_then(|active| active.book.domains.values().find(|domain| domain.secret.tenant() == tenant));
-        let domain =
-            named.map_or_else(|| "another domain".to_owned(), |domain| format!("domain {:?}", domain.name));
+        let named = domain_name(active, limits[index].spec.tenant);
+        let domain = named.map_or_else(|| "another domain".to_owned(), |name| format!("domain {name:?}"));
         let (name, allowed) = (caller.display_name(), caller.domains());
         let reason = format!("limits[{index}]: {name} may spend {allowed}, not {domain}");
         Some(Forbidden { tags, reason, domain_exists: named.is_some() })
     }
+}
+
+/// The name of a tenant's domain, if it has rules. This hashes every domain.
+pub(super) fn domain_name(active: Option<&Arc<ActiveRules>>, tenant: TenantId) -> Option<&Arc<str>> {
+    active?.book.domains.values().find(|domain| domain.secret.tenant() == tenant).map(|domain| &domain.name)
 }
 
 /// The requests of one message that a sidecar may not make.

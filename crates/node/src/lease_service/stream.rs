@@ -31,7 +31,7 @@ use tracing::Instrument as _;
 
 use crate::clock;
 
-use super::allowed_domains::{AllowedDomains, Forbidden};
+use super::allowed_domains::{AllowedDomains, Forbidden, domain_name};
 use super::events::{self, Event};
 use super::handshake::{Sidecar, welcome};
 use super::plan::{Planner, SettledSessions, Work, as_single_counter_check};
@@ -359,10 +359,8 @@ impl<O: Owners> SidecarStream<O> {
         self.full_domain.take_if(|(known, _)| *known != tenant);
         let (_, name) = self.full_domain.get_or_insert_with(|| {
             let active = self.shared.rules.active();
-            let mut domains = active.iter().flat_map(|active| active.book.domains.values());
             // A process with its own rules can use a domain that this node lacks.
-            let domain = domains.find(|domain| domain.secret.tenant() == tenant);
-            (tenant, domain.map_or_else(|| "(unknown)".into(), |domain| Arc::clone(&domain.name)))
+            (tenant, domain_name(active.as_ref(), tenant).map_or_else(|| "(unknown)".into(), Arc::clone))
         });
         self.shared.key_bound_alarm.refused(name, clock::boot());
     }

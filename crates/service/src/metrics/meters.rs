@@ -1,6 +1,7 @@
 //! Per-rule metrics. Their series are resolved once per rule set, and a request finds them by its rule's memory address.
 
 use std::collections::HashSet;
+use std::hash::Hash;
 use std::sync::Arc;
 
 use leasehold_limit::check::{Outcome, RuleAnswer, Source};
@@ -180,18 +181,9 @@ impl RuleFamilies {
 
     pub(super) fn forget_rules_missing_from(&self, old: &RuleBook, new: &RuleBook) {
         // Series, not rules, are compared: a rule whose `shadow` changed keeps some of them.
-        let kept: HashSet<_> = every_rule(new).flat_map(|labels| labels.decisions()).collect();
-        for gone in every_rule(old).flat_map(|labels| labels.decisions()).filter(|l| !kept.contains(l)) {
-            self.decisions.remove(&gone);
-        }
-        let kept: HashSet<_> = every_rule(new).map(|labels| labels.degraded()).collect();
-        for gone in every_rule(old).map(|labels| labels.degraded()).filter(|l| !kept.contains(l)) {
-            self.degraded.remove(&gone);
-        }
-        let kept: HashSet<_> = every_rule(new).map(|labels| labels.name()).collect();
-        for gone in every_rule(old).map(|labels| labels.name()).filter(|name| !kept.contains(name)) {
-            self.totals.remove(&gone);
-        }
+        forget_missing(&self.decisions, (old, new), Labels::decisions);
+        forget_missing(&self.degraded, (old, new), |labels| [labels.degraded()]);
+        forget_missing(&self.totals, (old, new), |labels| [labels.name()]);
     }
 
     fn meter(&self, labels: &Labels) -> RuleMeter {
@@ -273,6 +265,19 @@ impl RuleMeter {
             denied: self.totals.denied.get(),
             degraded: self.totals.degraded.get(),
         }
+    }
+}
+
+/// Removes the series that only the rules of `old` have.
+fn forget_missing<S: Clone + Hash + Eq, M: Default, I: IntoIterator<Item = S>>(
+    family: &Family<S, M>,
+    (old, new): (&RuleBook, &RuleBook),
+    series_of: impl Fn(&Labels) -> I,
+) {
+    let kept: HashSet<_> = every_rule(new).flat_map(|labels| series_of(&labels)).collect();
+    for gone in every_rule(old).flat_map(|labels| series_of(&labels)).filter(|series| !kept.contains(series))
+    {
+        family.remove(&gone);
     }
 }
 

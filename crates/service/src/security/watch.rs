@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-pub use self::certificate::{CertificateFiles, CertificateWatch};
+pub use self::certificate::{CertificateFiles, CertificateWatch, EXPIRY_WARNING_SECONDS};
 use super::handshakes::FailureLog;
 use super::{OwnCertificate, Security, api_keys};
 use crate::metrics::CertificateMeters;

@@ -6,13 +6,11 @@ use leasehold_identity::{Callee, Credentials, ListenerKind, Name, Role};
 use leasehold_node::clock;
 use leasehold_node::security::Security;
 use leasehold_service::config::{AccessConfig, TlsConfig};
+use leasehold_service::security::EXPIRY_WARNING_SECONDS;
 
 use super::{Findings, files};
 use crate::commands::config::ProcessConfig;
 use crate::commands::events::format_utc;
-
-/// Long enough for a manual renewal.
-const EXPIRY_WARNING_SECS: u64 = 14 * 86_400;
 
 /// The buffer size of the in-memory handshake.
 const HANDSHAKE_BYTES: usize = 64 << 10;
@@ -114,7 +112,7 @@ pub(super) fn check_expiry(subject: &str, expiry: u64, now: u64, findings: &mut 
     let fix = "issue another with leasehold certs: it is reloaded without a restart";
     match expiry.checked_sub(now) {
         None => findings.fail("certs", format!("{subject} expired on {day}"), fix),
-        Some(left) if left < EXPIRY_WARNING_SECS => {
+        Some(left) if left < EXPIRY_WARNING_SECONDS => {
             let days = left / 86_400;
             findings.warn("certs", format!("{subject} expires on {day}, in {days} days"), fix);
         }

@@ -8,8 +8,8 @@ use tokio_util::sync::CancellationToken;
 use super::{Debounced, UnixClock, poll_files};
 use crate::metrics::{Certificate, CertificateMeters};
 
-/// From this long before a certificate expires, a warning is logged at startup and daily.
-const WARN_BEFORE_SECONDS: u64 = 14 * DAY_SECONDS;
+/// From this long before a certificate expires, the log and the tools warn of it. That leaves time for a manual renewal.
+pub const EXPIRY_WARNING_SECONDS: u64 = 14 * DAY_SECONDS;
 const DAY_SECONDS: u64 = 86_400;
 
 /// A certificate in use, and the files that it is reloaded from. Errors name the file.
@@ -143,7 +143,7 @@ impl CertificateWatch {
                     name = certificate.name(),
                     "has expired and {effect}; issue another"
                 ),
-                left @ 1..=WARN_BEFORE_SECONDS => {
+                left @ 1..=EXPIRY_WARNING_SECONDS => {
                     tracing::warn!(
                         which,
                         name = certificate.name(),

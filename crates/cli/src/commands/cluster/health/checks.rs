@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leasehold_service::security::EXPIRY_WARNING_SECONDS;
 use leasehold_wire::proto::leasehold::v1 as pb;
 
 use super::{ServerReport, lacks_quorum};
@@ -16,9 +17,6 @@ const LISTED_NAMES_MAX: usize = 4;
 
 /// With more skew, calendar windows start at visibly different times. NTP keeps clocks within a few milliseconds.
 const CLOCK_SKEW_US_MAX: u64 = 500_000;
-
-/// As in the log and in `doctor`.
-const CERTIFICATE_WARNING_DAYS: u64 = 14;
 
 /// A member's warning that begins with one of these words and a colon is an *alarm*: a fault that the node
 /// has detected. The word becomes the name of the check.
@@ -286,10 +284,10 @@ fn refused_rules(report: &ServerReport) -> Option<Problem> {
 /// A certificate of the queried process, or of its CA, that expires soon.
 #[expect(clippy::cast_precision_loss, reason = "a Unix time in seconds is exact")]
 fn certificates(report: &ServerReport) -> Option<Problem> {
-    let soon = (report.overview.now_unix_ms / 1_000 + CERTIFICATE_WARNING_DAYS * 86_400) as f64;
+    let soon = (report.overview.now_unix_ms / 1_000 + EXPIRY_WARNING_SECONDS) as f64;
     let mut expiries = report.metrics.of("leasehold_certificate_expiry_timestamp_seconds");
     let which = &expiries.find(|expiry| expiry.value <= soon)?.labels;
-    let message = format!("{which} expires within {CERTIFICATE_WARNING_DAYS} days");
+    let message = format!("{which} expires within {} days", EXPIRY_WARNING_SECONDS / 86_400);
     Some(Problem::new(Severity::Warning, "certs", message, "renew it; it is reloaded without a restart"))
 }
 
