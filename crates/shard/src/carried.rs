@@ -70,8 +70,19 @@ pub(crate) fn applies_since(
 ) -> Stamp {
     match new.version.cmp(&old.version) {
         Ordering::Greater => new.since.min(at),
-        // From the counter's last change.
-        Ordering::Equal if matches!(state, State::Bucket(_) | State::Queue(_)) => Stamp::ZERO,
+        // From the counter's last change, unless that would take back what a higher rate has refilled since.
+        Ordering::Equal if matches!(state, State::Bucket(_)) => {
+            let full_at = |since| {
+                let mut state = state.clone();
+                convert(old, new, &mut state, since, Outstanding::NONE);
+                new.limit.fresh_at(&state)
+            };
+            // Usage that a lower burst clips would not shrink while a refused caller waits.
+            let cap = new.limit.cap();
+            let is_clipped = cap < old.limit.cap() && cap <= old.limit.charged(state, at, 0);
+            if !is_clipped && full_at(at) < full_at(Stamp::ZERO) { at } else { Stamp::ZERO }
+        }
+        Ordering::Equal if matches!(state, State::Queue(_)) => Stamp::ZERO,
         // A window does not know when it last changed. Its last conversion keeps alternating periods from resetting it.
         Ordering::Equal if new.limit.period() < old.limit.period() => new.since.max(carried).min(at),
         Ordering::Equal | Ordering::Less => at,

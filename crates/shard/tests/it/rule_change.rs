@@ -199,6 +199,43 @@ fn a_counter_may_move_to_another_algorithm_and_within_one_request() {
     assert!(!bench.acquire(secs(0), [take(1, 1)]).admitted);
 }
 
+fn bucket_of(burst: u64, seconds: u64) -> LimitSpec {
+    let limit = Limit::new(Algorithm::TokenBucket { burst }, burst, secs(seconds)).expect("valid");
+    LimitSpec { limit, ..bucket(1) }
+}
+
+#[test]
+fn a_callers_lower_rate_keeps_what_a_bucket_has_refilled() {
+    let mut bench = Bench::new([bucket_of(100, 10), bucket_of(100, 86_400)]);
+    bench.shard = Shard::standalone(bench.bounds);
+    assert!(bench.acquire(secs(0), [take(1, 90)]).admitted);
+    let remaining =
+        [8, 9].map(|second| bench.acquire(secs(second), [under(1, take(1, 1))]).decisions[0].remaining);
+    assert_eq!(remaining, [89, 88]);
+}
+
+#[test]
+fn retry_after_holds_when_a_caller_sends_another_bucket() {
+    let old = bucket_of(100, 10);
+    let report = LimitSpec { limit: old.limit.clone().with_operation(Operation::Report), ..bucket(1) };
+    let others = [(10, 10), (10, 1), (50, 10), (50, 1_000), (100, 100), (200, 1_000), (200, 5)];
+    for ((burst, seconds), used) in others.into_iter().flat_map(|other| [(other, 100), (other, 200)]) {
+        for after in (0..20_000).step_by(250).map(Nanos::from_millis) {
+            let mut bench = Bench::new([report.clone(), bucket_of(burst, seconds)]);
+            bench.shard = Shard::standalone(bench.bounds);
+            assert!(bench.acquire(secs(0), [take(1, used)]).admitted);
+            let mut check = |after| bench.acquire(after, [under(1, take(1, 1))]).decisions[0].retry_after;
+            if let Some(RetryAfter::In(wait)) = check(after) {
+                assert_eq!(
+                    check(Nanos(after.0 + wait.0)),
+                    None,
+                    "{used} of {burst} in {seconds} s, after {after:?}"
+                );
+            }
+        }
+    }
+}
+
 #[test]
 fn retry_after_holds_when_a_caller_sends_a_longer_window() {
     for algorithm in [Algorithm::FixedWindow(leasehold_limit::Window::Epoch), Algorithm::SlidingCounter] {
