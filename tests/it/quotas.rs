@@ -126,6 +126,39 @@ async fn concurrent_overrides_at_all_nodes_are_all_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_changes_of_every_kind_keep_each_other() {
+    let cluster = TestCluster::start(Plan::of_three(RULES)).await;
+    let edited = |round| format!("{RULES}# edit {round}\n");
+    let change = async |node: usize| {
+        let admin = cluster.admin_http(node);
+        for round in 0..12 {
+            let user = format!("{node}-{round}");
+            let mut target = json!({ "domain": "api", "rule": "tokens", "attributes": { "user": user } });
+            let plain = target.clone();
+            set_override(cluster.admin_http(node), &user, None).await;
+            (target["limit"], target["ttl_ms"]) = ("blocked".into(), 3_600_000.into());
+            // The removal must take the block, and leave the plan beneath it.
+            for (call, body) in [("set", &target), ("remove", &plain)] {
+                let reply = post(&admin, &format!("/v1/overrides/{call}"), body).await;
+                assert!(reply["rules_version"].is_u64(), "{reply}");
+            }
+            if round % 3 == node {
+                let reply = admin.send(Method::PUT, "/v1/rules/api", &[], edited(round).into()).await;
+                assert_eq!(reply.status, 200, "{}", reply.text());
+            }
+        }
+    };
+
+    join_all((0..3).map(change)).await;
+
+    for user in (0..3).flat_map(|node| (0..12).map(move |round| format!("{node}-{round}"))) {
+        wait_for_remaining(&cluster.http(0), &user, 2_000).await;
+    }
+    let text = cluster.admin_http(0).get("/v1/rules/api").await.text();
+    assert!((0..12).any(|round| text == edited(round)), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_checks_of_a_batch_get_the_quota_although_only_they_have_ids() {
     let rules = "{ domain: api, limits: [{ name: tokens, per: [user], limit: 5/8760h, lease: never }] }";
     let cluster = TestCluster::start(Plan::of_three(rules)).await;

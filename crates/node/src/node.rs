@@ -226,6 +226,7 @@ impl Node {
         let (core, rules) = boot::cluster::core(&config, &cluster_config.name, &inputs, cluster.clone());
         let core = Arc::new(core);
         usage::register_query_handler(&cluster, &core);
+        crate::rules::register_edit_handler(&cluster, &core);
         let node_info = boot::cluster::node_info(&config, &cluster_config, &inputs, &cluster);
         let mut control_watcher = ControlWatcher::new(
             cluster.clone(),

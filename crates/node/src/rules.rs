@@ -9,11 +9,11 @@ mod cluster;
 mod control_watcher;
 mod files;
 mod follower; // Applies the rule files that a majority of the nodes have.
+mod forward;
 mod override_queue;
 mod overrides;
 mod rule_store;
 mod source;
-mod streak;
 mod tree;
 mod watcher;
 
@@ -37,6 +37,7 @@ pub(crate) use cluster::{ClusterRules, ConfiguredRules};
 pub(crate) use control_watcher::ControlWatcher;
 pub(crate) use files::{FileRules, LoadError, is_standalone_data};
 pub(crate) use follower::RuleFileSync;
+pub(crate) use forward::register_edit_handler;
 pub(crate) use rule_store::RuleStore;
 pub(crate) use source::Source;
 pub use source::{EXAMPLE_RULES_YAML, read_rule_tree, rule_files};

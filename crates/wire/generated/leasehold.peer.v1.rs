@@ -351,6 +351,28 @@ pub struct ShardLeases {
     #[prost(uint64, tag = "12")]
     pub excess_max: u64,
 }
+/// Asks the control group's leader to make a change of one domain that has lost a race with another. From feature level 10.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RulesEditRequest {
+    #[prost(string, tag = "1")]
+    pub domain: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub actor: ::prost::alloc::string::String,
+    /// The new rules as their author wrote them, if they change.
+    #[prost(string, optional, tag = "3")]
+    pub written: ::core::option::Option<::prost::alloc::string::String>,
+    /// Overrides, in the form in which they are appended to the rules.
+    #[prost(string, tag = "4")]
+    pub removed: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub added: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RulesEditReply {
+    /// The rules version that has the change. Absent if the receiver could not confirm it.
+    #[prost(uint64, optional, tag = "1")]
+    pub version: ::core::option::Option<u64>,
+}
 /// Asks which of these edges are connected to the receiver, and what they call themselves.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EdgeNamesRequest {

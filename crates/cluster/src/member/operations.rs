@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt as _};
+use leasehold_consensus::transport::{Access, Incoming, Refusal};
+use leasehold_consensus::types::GroupId;
 use leasehold_control as control;
 use leasehold_model::future::box_in_place;
 use leasehold_model::{NodeId, RequestId, ShardId, Stamp, TenantId};
@@ -21,6 +23,7 @@ use crate::inspect::leases::LeaseReport;
 use crate::inspect::queries::{MemberQuery, MemberReply};
 use crate::inspect::report::Report;
 use crate::inspect::request_status::RequestOutcome;
+use crate::peers::calls::RULES_EDIT;
 use crate::rehome::{RehomeError, RetireError, Retirement};
 
 impl Cluster {
@@ -195,6 +198,26 @@ impl Cluster {
         payload: Bytes,
     ) -> BoxFuture<'_, Result<Vec<MemberReply>, RequestError>> {
         Box::pin(async move { Ok(self.0.services()?.coordinator.query_members(query, payload).await) })
+    }
+
+    /// Sends an edit of the rules to the control group's leader. `None` if that is this node or unknown, or the call fails.
+    #[inline(never)]
+    pub fn forward_rules_edit(&self, payload: Bytes, within: Duration) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(async move {
+            let leader = self.0.services().ok()?.runner.leadership(GroupId::CONTROL)?.borrow().leader;
+            let leader = leader.filter(|&leader| leader != self.0.data.node())?;
+            self.0.transport.call(leader, RULES_EDIT, GroupId::CONTROL, payload, within).await.ok()
+        })
+    }
+
+    /// Registers the handler for [`Self::forward_rules_edit`]. It returns `None` for a malformed payload.
+    pub fn register_rules_edit_handler(
+        &self,
+        answer: impl Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync + 'static,
+    ) {
+        self.0.transport.register(RULES_EDIT, Access::Members, move |call: Incoming| {
+            answer(call.payload).map(|reply| reply.ok_or(Refusal::Malformed))
+        });
     }
 
     /// Transfers a shard's leadership to its replica on `to`.

@@ -48,6 +48,8 @@ pub(crate) const EXPORT: Kind = Kind::app(12);
 pub(crate) const CLOCK: Kind = Kind::app(13);
 /// Looks up a request id in the reply caches of the shards that the receiver leads.
 pub(crate) const REPLY_LOOKUP: Kind = Kind::app(17);
+/// A change of rules that the control group's leader makes for the sender.
+pub(crate) const RULES_EDIT: Kind = Kind::app(44);
 /// The receiver's most frequently checked keys.
 pub(crate) const TOP_KEYS: Kind = Kind::app(11);
 

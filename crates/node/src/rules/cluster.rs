@@ -14,7 +14,6 @@ use tokio::sync::watch;
 
 use super::override_queue::OverrideQueue;
 use super::source::{RuleFile, Source};
-use super::streak::Streak;
 use super::{ActiveRules, LoadError, RuleCache, RuleFileSync, RulesInForce, parse_domains};
 use crate::metrics::Metrics;
 
@@ -31,7 +30,6 @@ pub(crate) struct ClusterRules {
     pub(crate) rule_file_sync: OnceLock<Arc<RuleFileSync>>,
     /// Keeps this node's changes from conflicting with each other.
     pub(super) rewrite_lock: tokio::sync::Mutex<()>,
-    pub(super) streak: parking_lot::Mutex<Streak>,
     pub(super) override_queue: OverrideQueue,
 }
 
@@ -58,7 +56,6 @@ impl ClusterRules {
             cache: None,
             rule_file_sync: OnceLock::new(),
             rewrite_lock: tokio::sync::Mutex::default(),
-            streak: parking_lot::Mutex::default(),
             override_queue: OverrideQueue::default(),
         }
     }

@@ -68,7 +68,7 @@ impl OverrideQueue {
         }
     }
 
-    /// Runs another change of overrides between those that store some.
+    /// Runs another change of overrides between those that store some. Many at once then delay other nodes' changes by one only.
     pub(super) async fn in_turn<T>(
         &self,
         change: impl Future<Output = Result<T, AdminError>>,

@@ -43,10 +43,7 @@ impl RuleStore {
         };
         let now_ms = agreed.map_or_else(now_ms, |wall| wall.0 / 1_000_000);
         (new.burst, new.expires_at_ms) = (burst, ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms)));
-        let store = |overrides| async {
-            self.yield_to_other_regions().await;
-            self.edit_overrides(&domain, actor, addition(overrides)).await
-        };
+        let store = |overrides| self.edit_overrides(&domain, actor, addition(overrides));
         match self.in_force().require_domain(&domain) {
             Ok(known) => self.override_queue().store(&known, actor, new, store).await,
             // A node of a cluster may not have heard of the domain yet.
@@ -60,11 +57,7 @@ impl RuleStore {
         actor: &str,
     ) -> Result<RulesVersion, AdminError> {
         let target = StoredOverride::new(request.rule, request.attributes, String::new());
-        let remove = async {
-            self.yield_to_other_regions().await;
-            self.edit_overrides(&request.domain, actor, removal(target)).await
-        };
-        self.override_queue().in_turn(remove).await
+        self.override_queue().in_turn(self.edit_overrides(&request.domain, actor, removal(target))).await
     }
 
     fn override_queue(&self) -> &OverrideQueue {

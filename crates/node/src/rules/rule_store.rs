@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_cluster::{Cluster, Phase};
-use leasehold_control::{Command, Control, Refusal, Reply, RulesChange};
+use leasehold_control::{Command, Control, FeatureLevels, Refusal, Reply, RulesChange};
 use leasehold_front::AdminError;
 use leasehold_limit::rules::{Domain, StoredOverrides};
 use leasehold_model::RulesVersion;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 
+use super::forward::forward;
 use super::{ClusterRules, FileRules, RulesInForce, Source};
 use crate::admin::commands;
 
@@ -37,17 +38,6 @@ impl RuleStore {
         match self {
             Self::Files(files) => files.in_force(),
             Self::Cluster { rules, .. } => rules.in_force(),
-        }
-    }
-
-    /// Waits if this node has been changing rules without a pause, and the cluster has other regions.
-    pub(super) async fn yield_to_other_regions(&self) {
-        let Self::Cluster { rules, cluster } = self else { return };
-        let pause_end = rules.streak.lock().pause_end();
-        if let Some(end) = pause_end
-            && control_state(cluster).is_ok_and(|control| has_several_regions(&control))
-        {
-            sleep_until(end).await;
         }
     }
 
@@ -147,7 +137,8 @@ fn refuse_if_synced_from_files(rules: &ClusterRules) -> Result<(), AdminError> {
 /// Computes a domain's next text from its current one.
 type Rewrite = dyn Fn(Option<&str>) -> Result<String, AdminError> + Send + Sync;
 
-/// Changes a domain's text by compare-and-swap. Without `expected`, it starts again after a concurrent change.
+/// Changes a domain's text by compare-and-swap. Without `expected`, it starts again after a concurrent change, and then
+/// [`forward`]s the edit if it can.
 pub(super) async fn rewrite_domain_text(
     rules: &ClusterRules,
     cluster: &Cluster,
@@ -161,8 +152,9 @@ pub(super) async fn rewrite_domain_text(
     if let Some(expected) = expected {
         await_version(rules, expected).await;
     }
+    let mut lost_to = None;
     while Instant::now() < deadline {
-        let (began, control) = (Instant::now(), control_state(cluster)?);
+        let control = control_state(cluster)?;
         let (current, old) =
             (control.rules_version(), control.rules().get(domain).map(|rules| Arc::clone(&rules.text)));
         if let Some(expected) = expected.filter(|&expected| expected > current) {
@@ -170,6 +162,16 @@ pub(super) async fn rewrite_domain_text(
         }
         let (edit, input) = (Arc::clone(&edit), old.clone());
         let edited = run_blocking(move || edit(input.as_deref())).await;
+        // The text now has every change from before this call.
+        if lost_to.is_some_and(|winner| winner <= current) {
+            let new = edited.clone()?;
+            if control.feature_level() >= FeatureLevels::QUOTAS
+                && let Some(version) = forward(cluster, (domain, actor), old.clone(), new).await
+            {
+                await_version(rules, version).await;
+                return Ok(version);
+            }
+        }
         // A failed edit proposes no change, which confirms that it saw the current text.
         let text = edited.as_deref().ok().map(Arc::from).or(old);
         let change = RulesChange {
@@ -180,19 +182,13 @@ pub(super) async fn rewrite_domain_text(
         };
         match change_cluster(rules, cluster, change).await {
             Err(AdminError::Conflict { current, .. }) if expected.is_none() => {
-                await_version(rules, current).await
+                lost_to.get_or_insert(current);
+                await_version(rules, current).await;
             }
-            result => {
-                return edited.and(result).inspect(|_| rules.streak.lock().record(began, Instant::now()));
-            }
+            result => return edited.and(result),
         }
     }
     Err(too_many_changes())
-}
-
-fn has_several_regions(control: &Control) -> bool {
-    let mut regions = control.nodes().values().map(|node| &node.region);
-    regions.next().is_some_and(|first| regions.any(|region| region != first))
 }
 
 pub(super) fn too_many_changes() -> AdminError {

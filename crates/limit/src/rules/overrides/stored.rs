@@ -227,6 +227,12 @@ impl StoredOverrides {
     }
 }
 
+impl FromIterator<StoredOverride> for StoredOverrides {
+    fn from_iter<I: IntoIterator<Item = StoredOverride>>(overrides: I) -> Self {
+        Self(overrides.into_iter().collect())
+    }
+}
+
 impl Domain {
     /// [`Self::source`] without the overrides that were set through the API.
     #[must_use]
