@@ -20,6 +20,9 @@ use super::{Absent, Condition, Dimension, Escrow, Matched, Override, PER_MAX, Pa
 use crate::check::Attribute;
 use crate::{Limit, RuleKeys};
 
+/// Servers would take different parts from a path. Its sender could name one value to the server and another to the limiter.
+struct Ambiguous;
+
 /// Why a rule does not apply.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
@@ -89,7 +92,7 @@ impl Rule {
             .map(|(given, part)| Attribute { value: part.as_deref().unwrap_or(given.value), ..*given })
             .collect();
         normalizers.with_normalized(&attributes, |values| {
-            rule.per.iter().find_map(|dimension| view.value(rule, values, &dimension.attribute))?;
+            rule.per.iter().find_map(|dimension| view.value(rule, values, &dimension.attribute)?.ok())?;
             view.counter(rule, values).ok()
         })
     }
@@ -112,7 +115,10 @@ impl Rule {
     pub fn counted_values(&self, attributes: &[Attribute<'_>]) -> Vec<Option<Vec<u8>>> {
         let view = self.view();
         self.options.normalizers.with_normalized(attributes, |values| {
-            self.per.iter().map(|one| view.value(self, values, &one.attribute).map(Cow::into_owned)).collect()
+            self.per
+                .iter()
+                .map(|one| Some(view.value(self, values, &one.attribute)?.ok()?.into_owned()))
+                .collect()
         })
     }
 
@@ -253,12 +259,12 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
         let mut parts = [const { None }; PER_MAX];
         let mut refused = false;
         for (part, dimension) in parts.iter_mut().zip(per) {
-            *part = self.value(rule, values, &dimension.attribute);
-            match (&*part, dimension.absent) {
+            match (self.value(rule, values, &dimension.attribute), dimension.absent) {
+                (Some(Ok(value)), _) => *part = Some(value),
                 (None, Absent::Skip) => return Err(Miss::Other(Mismatch::Absent(dimension))),
-                (None, Absent::Deny) => refused = true,
+                (None, Absent::Deny) | (Some(Err(Ambiguous)), _) => refused = true,
                 // All requests without the attribute share one counter.
-                (None, Absent::Share) | (Some(_), _) => {}
+                (None, Absent::Share) => {}
             }
         }
         let parts = parts.each_ref().map(Option::as_deref);
@@ -285,7 +291,12 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
     }
 
     /// What a name in `per` stands for: a part that a condition captures, or else the first attribute of that name.
-    fn value<'a>(&self, rule: &Rule, values: NormalizedAttributes<'a>, name: &str) -> Option<Cow<'a, [u8]>> {
+    fn value<'a>(
+        &self,
+        rule: &Rule,
+        values: NormalizedAttributes<'a>,
+        name: &str,
+    ) -> Option<Result<Cow<'a, [u8]>, Ambiguous>> {
         let captured = |last_resort: &[Attribute<'a>]| {
             self.conditions.clone().find_map(|(attribute, comparison)| {
                 // A whole URL keeps its query, so it is tried in its normal form first unless that has `;parameters`.
@@ -306,7 +317,13 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
                     .chain(values_named(values.readings, attribute))
                     .chain(values_named(last_resort, attribute));
                 let part = comparison.capture(spellings, name)?;
-                Some(rule.options.normalizers.normalize_captured(attribute, name, part))
+                let normalize = |part| rule.options.normalizers.normalize_captured(attribute, name, part);
+                let has_parent_segment = !values.readings.is_empty()
+                    && values_named(values.all_spellings, attribute).any(path::has_parent_segment);
+                let parts = values_named(values.readings, attribute)
+                    .filter(|reading| has_parent_segment && path::split_query(reading).1.is_empty())
+                    .filter_map(|reading| comparison.capture([reading].into_iter(), name));
+                Some(agreed_part(parts.map(normalize)).unwrap_or_else(|| Ok(normalize(part))))
             })
         };
         let attribute = || {
@@ -314,7 +331,7 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
             // If the rule matches only an alternative interpretation of an ambiguous path, that
             // interpretation selects the counter.
             let reading = values_named(values.readings, name).find(|reading| self.accepts(name, reading));
-            Some(reading.filter(|_| !self.accepts(name, normal)).unwrap_or(normal).into())
+            Some(Ok(reading.filter(|_| !self.accepts(name, normal)).unwrap_or(normal).into()))
         };
         // Any other spelling's part is better than none, which could skip the rule.
         let has_other_spellings = values.all_spellings.len() > values.normal.len();
@@ -327,4 +344,11 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
     fn accepts(&self, name: &str, value: &[u8]) -> bool {
         self.conditions.clone().all(|(attribute, comparison)| attribute != name || comparison.matches(value))
     }
+}
+
+/// The part that the readings of a path with `..` agree on. A part that is itself unresolved names nothing.
+fn agreed_part<'a>(parts: impl Iterator<Item = Cow<'a, [u8]>>) -> Option<Result<Cow<'a, [u8]>, Ambiguous>> {
+    let mut resolved = parts.filter(|part| !path::has_parent_segment(part) && !part.contains(&b';'));
+    let first = resolved.next()?;
+    Some(if resolved.all(|part| part == first) { Ok(first) } else { Err(Ambiguous) })
 }

@@ -104,8 +104,12 @@ impl Normalizers {
 
     /// What one of `predicates` captures as `name` where a request has `value`. `None` if none captures that name.
     pub(super) fn as_captured(&self, predicates: &[Predicate], name: &str, value: &[u8]) -> Option<Vec<u8>> {
-        let source = predicates.iter().find(|predicate| predicate.captures(name))?.attribute();
-        Some(self.normalize_captured(source, name, value).into_owned())
+        let predicate = predicates.iter().find(|predicate| predicate.captures(name))?;
+        let is_segment = predicate.matcher.has_route()
+            && self.steps(predicate.attribute()).as_url_path
+            && value_as_network(value).is_none();
+        let part = if is_segment { &path::encode_segment(value) } else { value };
+        Some(self.normalize_captured(predicate.attribute(), name, part).into_owned())
     }
 
     /// The values of a counter, in the order of `per`. Those that `predicates` can capture are taken as captured.
@@ -133,13 +137,13 @@ impl Normalizers {
 
     /// The normal form of the part `name` of the attribute `source`. A regular expression may match that only as it was sent.
     pub(super) fn normalize_captured<'v>(&self, source: &str, name: &str, part: &'v [u8]) -> Cow<'v, [u8]> {
-        // The readings of a path are decoded already, but its query is not.
-        let is_escaped = part.contains(&b'%') && self.steps(source).as_url_path;
+        let is_in_path = part.iter().any(|byte| b"%\\".contains(byte)) && self.steps(source).as_url_path;
         let [source, own] = [source, name].map(|name| self.configured_steps(name).unwrap_or_default());
         let (lowercase, trim) = (own.lowercase || source.lowercase, own.trim || source.trim);
         let steps = NormalizeSteps { lowercase, trim, ..own };
-        if is_escaped {
-            steps.apply(&path::decode_segments(part)).into_owned().into()
+        if is_in_path {
+            // The readings of a path are decoded already, but its query is not.
+            steps.apply(&path::decode_part(part)).into_owned().into()
         } else {
             steps.apply(part)
         }

@@ -114,6 +114,29 @@ pub(super) fn query_after_parameters(target: &[u8]) -> Option<&[u8]> {
     path.contains(&b';').then_some(query)
 }
 
+/// Whether any server finds a `..` segment in it.
+pub(super) fn has_parent_segment(target: &[u8]) -> bool {
+    let slashed = decode(split_query(target).0, |byte| b"/.".contains(&byte));
+    slashed.split(|byte| b"/\\".contains(byte)).any(|segment| segment == b"..")
+}
+
+/// [`decode_segments`] for a captured part. If `%2F` and backslashes only pad one segment, they are dropped, as by a server that
+/// takes them for slashes.
+pub(super) fn decode_part(part: &[u8]) -> Vec<u8> {
+    let decoded = decode_segments(part);
+    let slashed = decode(&decoded, |byte| byte == b'/');
+    let mut segments = slashed.split(|byte| b"/\\".contains(byte)).filter(|one| !matches!(*one, b"" | b"."));
+    match (segments.next(), segments.next()) {
+        (Some(only), None) if !part.contains(&b'/') => only.to_vec(),
+        (_, _) => decoded,
+    }
+}
+
+/// Escapes what would end a segment.
+pub(super) fn encode_segment(text: &[u8]) -> Vec<u8> {
+    escape(text, |byte| b"/?#".contains(&byte))
+}
+
 fn without_parameters(path: &[u8]) -> Vec<u8> {
     let segments =
         path.split(|byte| *byte == b'/').filter_map(|segment| segment.split(|byte| *byte == b';').next());
@@ -140,12 +163,16 @@ const fn is_unreserved(byte: u8) -> bool {
 
 /// Escapes spaces, control and non-ASCII bytes, as browsers do.
 pub(super) fn encode(path: &[u8]) -> Vec<u8> {
+    escape(path, |byte| !byte.is_ascii_graphic())
+}
+
+fn escape(path: &[u8], wanted: impl Fn(u8) -> bool) -> Vec<u8> {
     let digit = |nibble: u8| b"0123456789ABCDEF"[usize::from(nibble)];
     let mut encoded = Vec::with_capacity(path.len());
     for &byte in path {
-        match byte.is_ascii_graphic() {
-            true => encoded.push(byte),
-            false => encoded.extend([b'%', digit(byte >> 4), digit(byte & 15)]),
+        match wanted(byte) {
+            true => encoded.extend([b'%', digit(byte >> 4), digit(byte & 15)]),
+            false => encoded.push(byte),
         }
     }
     encoded

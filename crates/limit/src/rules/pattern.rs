@@ -196,6 +196,14 @@ impl Matcher {
         }
     }
 
+    pub(super) fn has_route(&self) -> bool {
+        match self {
+            Self::Plain(_) | Self::Wildcard(_) | Self::Regex(_) => false,
+            Self::Route(_) => true,
+            Self::AnyOf(matchers) => matchers.iter().any(Self::has_route),
+        }
+    }
+
     pub(super) fn capture<'v>(&self, value: &'v [u8], name: &str) -> Option<&'v [u8]> {
         match self {
             Self::Plain(_) | Self::Wildcard(_) => None,

@@ -279,6 +279,59 @@ fn a_path_parameter_gives_a_captured_part_no_new_counter() {
 }
 
 #[test]
+fn a_separator_that_only_some_servers_see_gives_a_captured_part_no_new_counter() {
+    let with_any_rest = "when: { path: '/users/{id}/**' }, per: [id]";
+    for fields in [POSTS, with_any_rest, "when: { path: { regex: '^/users/(?<id>[^/]+)' } }, per: [id]"] {
+        let book = with("", fields);
+        let of = |id: &str| keys(&book, &[("path", &format!("/users/{id}/posts"))]);
+        for id in [
+            "x%2F..%2Fann",
+            "x%2f%2f%2e%2e/ann",
+            "..%2Fusers%2Fann",
+            ".%2Fann",
+            r"x\..\ann",
+            r"ann\x\\..\..",
+            "%2F%2Fann",
+            "ann%2f",
+            r"ann\",
+        ] {
+            assert_eq!(of(id), of("ann"), "{id}, {fields}");
+        }
+        for (id, other) in [("ann%2Fa", "ann%2Fb"), ("%2Fann%2Fa", "%2Fann%2Fb"), ("a..%2Fann", "ann")] {
+            assert_ne!(of(id), of(other), "{id}, {fields}");
+        }
+        assert_eq!(keys(&book, &[("path", "/x/../users/ann/posts?q=/../")]), of("ann"), "{fields}");
+        // Where two servers find different users, it is refused.
+        assert_eq!(of("ann/..%2Fbob%2Fx/.."), [None], "{fields}");
+        for id in ["x/..%2Fann", r"x/..\ann"] {
+            assert_eq!(of(id), if fields == POSTS { of("ann") } else { vec![None] }, "{id}, {fields}");
+        }
+    }
+}
+
+#[test]
+fn a_query_makes_no_captured_part_ambiguous() {
+    let book = one("when: { path: { regex: '^/users/(?<id>[^/]+)' } }, per: [id]");
+    assert_eq!(keys(&book, &[("path", "/x/../users/ann?q=1")]), keys(&book, &[("path", "/users/ann")]));
+}
+
+#[test]
+fn a_route_parameter_is_found_without_the_escapes_that_a_segment_needs() {
+    for (value, sent) in
+        [("a/b", "a%2fb"), ("a?b#c", "a%3Fb%23c"), ("ab/", "ab%2F"), ("10.0.0.0/8", "10.1.2.3")]
+    {
+        let book = with(&format!("overrides: [{{ limit: a, values: ['{value}'], set: blocked }}]"), POSTS);
+        let path = format!("/users/{sent}/posts");
+        assert_eq!(names(&book, &[("path", &path)]), "a blocked", "{value}");
+        if !sent.contains('.') {
+            let by_name = [Attribute { name: "id", value: value.as_bytes() }];
+            let counter = rules::Rule::of_customer(&book.domains["api"].rules[0], &by_name).unwrap().key;
+            assert_eq!(keys(&book, &[("path", &path)]), [counter], "{value}");
+        }
+    }
+}
+
+#[test]
 fn an_override_applies_to_a_captured_part_however_that_is_normalized() {
     for (steps, value, sent) in [
         ("{ path: lowercase }", "Mallory", ["Mallory", "mallory"]),
