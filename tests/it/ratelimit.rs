@@ -253,6 +253,14 @@ async fn a_metric_has_the_whole_name_of_a_gateways_route() {
 }
 
 #[tokio::test]
+async fn an_invalid_json_call_counts_as_a_service_error() {
+    let service = Service::start(&[CONFIG], &[]);
+    assert_eq!(Http::new(service.http).post("/json", &json!({ "domain": "" })).await.status, 400);
+    let series = r#"ratelimit_service_should_rate_limit_error{err_type="service_error"}"#;
+    assert_eq!(Http::new(service.metrics).get("/metrics").await.metric(series), 1);
+}
+
+#[tokio::test]
 async fn a_process_that_awaits_its_first_rules_is_healthy_but_not_ready() {
     let server = localhost_port().to_string();
     let variables = [

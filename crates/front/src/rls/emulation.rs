@@ -128,6 +128,7 @@ impl Emulation {
 impl Handler for Emulation {
     async fn answer(&self, mut request: http::Request<RequestBody>) -> Response<ResponseBody> {
         let (is_rls, started) = (request.uri().path() == RLS_PATH, Instant::now());
+        let is_json = request.uri().path() == "/json";
         if matches!(request.uri().path(), "/healthcheck" | "/ready") {
             return self.healthcheck().into_response().map(Either::Right);
         }
@@ -139,6 +140,8 @@ impl Handler for Emulation {
         if is_rls && let Some(metrics) = self.shared.metrics.get() {
             let error = tonic::Status::from_header_map(response.headers()).map(|status| status.code());
             metrics.record_call(started.elapsed(), error);
+        } else if is_json && let Some(metrics) = self.shared.metrics.get() {
+            metrics.record_json_status(response.status());
         }
         response
     }

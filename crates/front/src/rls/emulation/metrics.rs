@@ -62,6 +62,13 @@ impl Metrics {
         counts.service_errors += u64::from(!matches!(error, None | Some(Code::Ok | Code::Unavailable)));
     }
 
+    /// Counts an error of `/json`. The calls and their times are those of gRPC only.
+    pub(super) fn record_json_status(&self, status: http::StatusCode) {
+        let mut counts = self.counts.lock();
+        counts.store_errors += u64::from(status == http::StatusCode::SERVICE_UNAVAILABLE);
+        counts.service_errors += u64::from(status == http::StatusCode::BAD_REQUEST);
+    }
+
     pub(super) fn record_hits(&self, message: &RateLimitRequest, request: &Request<'_>, answer: &Answer) {
         let descriptors = message.descriptors.iter().zip(&request.descriptors).zip(&answer.descriptors);
         for ((sent, descriptor), answered) in descriptors.filter(|((sent, _), _)| !sent.is_negative_hits) {
