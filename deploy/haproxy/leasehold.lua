@@ -13,10 +13,13 @@ local VARIABLES = {
   ["ratelimit-policy"] = "txn.limit_policy",
 }
 
--- HAProxy finds no path in `OPTIONS *` and `GET http://host`, nor in `*login`, which some routers take for /login.
+-- HAProxy finds no path in `OPTIONS *` and `GET http://host`, nor in `*login` and `login`, which some routers take for /login.
 local function request_path(txn)
-  local path = txn.sf:path()
-  return path ~= "" and path or "/" .. (txn.sf:url():match("^%*(.*)") or "")
+  local path, url = txn.sf:path(), txn.sf:url()
+  if path ~= "" then
+    return path
+  end
+  return url:match("^%a+://") and "/" or "/" .. url:match("^%*?(.*)")
 end
 
 local function build_request(txn, domain, timeout_ms)

@@ -67,9 +67,10 @@ class Proxy(NamedTuple):
     port: int
 
     def send(self, line: str, source: str = "::1", **headers: str) -> http.client.HTTPResponse:
+        headers = {"host": "a", **headers}
         fields = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in headers.items())
         with socket.create_connection(("::1", self.port), 30, (source, 0)) as connection:
-            connection.sendall(f"{line} HTTP/1.1\r\nhost: a\r\n{fields}\r\n".encode("latin-1"))
+            connection.sendall(f"{line} HTTP/1.1\r\n{fields}\r\n".encode("latin-1"))
             with http.client.HTTPResponse(connection) as response:
                 response.begin()
                 return response
@@ -175,6 +176,12 @@ class Examples(unittest.TestCase):
             self.assertEqual(statuses, [200, 200, 200, 429, 200, 400])
             # Some routers take an asterisk for the first slash.
             self.assertEqual(proxy.statuses(*["GET /login"] * 3, "GET *login"), [200, 200, 200, 429])
+
+    def test_haproxy_lets_no_malformed_target_or_host_escape_a_rule(self) -> None:
+        with start("haproxy", "{ name: closed, when: { path: [/closed, /a/closed] }, limit: blocked }") as proxy:
+            self.assertEqual(proxy.statuses("GET a/closed", "GET a/open"), [429, 200])
+            self.assertEqual(proxy.statuses("GET closed", host="closed"), [429])
+            self.assertEqual(proxy.statuses("GET /", host="a:1@b"), [400])
 
     def test_a_list_of_methods_covers_head(self) -> None:
         for name in EXAMPLES:
