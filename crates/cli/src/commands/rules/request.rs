@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result, anyhow, ensure};
 use leasehold_limit::address::{TrustedProxies, client_network, network_text, parse_network};
 use leasehold_service::config::AddressConfig;
-use serde::de::{MapAccess, Visitor};
+use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 /// Bytes of a request file; the largest request that a server takes is smaller.
@@ -64,14 +64,18 @@ fn in_order<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Attributes, D:
         type Value = Attributes;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an object of attribute names and values")
+            f.write_str("an object of attribute names and values, or a list of [name, value] pairs")
         }
 
         fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Attributes, A::Error> {
             std::iter::from_fn(|| map.next_entry().transpose()).collect()
         }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut pairs: A) -> Result<Attributes, A::Error> {
+            std::iter::from_fn(|| pairs.next_element().transpose()).collect()
+        }
     }
-    deserializer.deserialize_map(Members)
+    deserializer.deserialize_any(Members)
 }
 
 fn default_header() -> String {
@@ -195,6 +199,13 @@ mod tests {
         check_error(r#"{"domain": "api", "attributes": {"x": {"hex": "f"}}}"#, "attributes.x.hex: ");
         check_error(r#"{"domain": "api", "attribute": {}}"#, "attribute");
         check_error(r#"{"peer": "10.0.0.1"}"#, "domain");
+    }
+
+    #[test]
+    fn a_list_of_attributes_can_repeat_a_name() {
+        let request =
+            Request::parse(r#"{"domain": "api", "attributes": [["role", "a"], ["role", 2]]}"#).unwrap();
+        assert_eq!(request.attributes, [b"a", b"2"].map(|value| ("role".to_owned(), value.to_vec())));
     }
 
     #[test]
