@@ -38,7 +38,7 @@ pub enum StartError {
     /// The cluster runs at a feature level that this program doesn't support. Nothing was opened.
     #[error(
         "the cluster runs at feature level {level} and this program supports {supported}: start the node with the version \
-         that the other nodes run"
+         that last used this data, or a newer one"
     )]
     Level {
         /// The cluster's level.
