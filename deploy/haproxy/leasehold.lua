@@ -19,7 +19,11 @@ local function request_path(txn)
   if path ~= "" then
     return path
   end
-  return url:match("^%a+://") and "/" or "/" .. url:match("^%*?(.*)")
+  local after_scheme = url:match("^%a[%w+.-]*:(/.*)")
+  if after_scheme then
+    return after_scheme:match("^//") and "/" or after_scheme
+  end
+  return "/" .. url:match("^%*?(.*)")
 end
 
 local function build_request(txn, domain, timeout_ms)

@@ -181,6 +181,7 @@ class Examples(unittest.TestCase):
         with start("haproxy", "{ name: closed, when: { path: [/closed, /a/closed] }, limit: blocked }") as proxy:
             self.assertEqual(proxy.statuses("GET a/closed", "GET a/open"), [429, 200])
             self.assertEqual(proxy.statuses("GET closed", host="closed"), [429])
+            self.assertIn(proxy.send("GET http:/closed", host="http:").status, (400, 429))
             self.assertEqual(proxy.statuses("GET /", host="a:1@b"), [400])
 
     def test_a_list_of_methods_covers_head(self) -> None:

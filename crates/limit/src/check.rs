@@ -133,7 +133,7 @@ pub enum Outcome {
     Decided(Decision),
     /// The owner was unavailable, so the rule's `on_unavailable` applies.
     Unavailable,
-    /// An attribute in `per` is absent, and the rule refuses such requests.
+    /// An attribute in `per` is absent, and the rule refuses such requests. Or a path is ambiguous in a part that it counts by.
     Unidentified,
 }
 

@@ -366,6 +366,9 @@ pub struct RulesEditRequest {
     pub removed: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub added: ::prost::alloc::string::String,
+    /// The Unix time, by most nodes' clocks, after which the edit must not be made.
+    #[prost(uint64, tag = "6")]
+    pub deadline_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RulesEditReply {

@@ -464,7 +464,7 @@ pub enum Outcome {
     Decided = 1,
     /// The counter's owner was unavailable; the rule's `on_unavailable` decided.
     Unavailable = 2,
-    /// An attribute of the counter's key is missing, and the rule denies such requests.
+    /// An attribute of the counter's key is missing, and the rule denies such requests. Or a path is ambiguous in that part.
     Unidentified = 3,
 }
 impl Outcome {

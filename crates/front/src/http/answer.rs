@@ -15,7 +15,7 @@
 //!   `burst`, shapers `queue`; a refused one adds `retry_after_ms` and `retry_after_ns`, or `"retryable": false`.
 //!   `source` says who decided: the counter's `owner`, a sidecar's `lease` or its `deny_cache`, or, when the owner could
 //!   not be reached, the `fallback` reserve. An undecided rule has `outcome` instead: `unavailable`,
-//!   `unidentified` because the request lacks an attribute of its key, or `not_asked` because another limit had
+//!   `unidentified` because an attribute of its key is absent or ambiguous, or `not_asked` because another limit had
 //!   refused.
 //! - `unknown_domain`: present and true when no rules are loaded for the domain.
 //! - `shadow_denied`: shadow rules that would have refused.
@@ -332,7 +332,7 @@ impl fmt::Display for Detail<'_> {
                 write!(f, "; it costs more than the limit ever admits, at most {max}")
             }
             Retry::Never { max_cost: None } => {
-                f.write_str("; an attribute that the rule counts by is absent, send it")
+                f.write_str("; an attribute that the rule counts by is absent or ambiguous, send it")
             }
         }
     }

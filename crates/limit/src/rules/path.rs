@@ -117,7 +117,7 @@ pub(super) fn query_after_parameters(target: &[u8]) -> Option<&[u8]> {
 /// Whether any server finds a `..` segment in it.
 pub(super) fn has_parent_segment(target: &[u8]) -> bool {
     let slashed = decode(split_query(target).0, |byte| b"/.".contains(&byte));
-    slashed.split(|byte| b"/\\".contains(byte)).any(|segment| segment == b"..")
+    slashed.split(|byte| b"/\\".contains(byte)).any(|one| matches!(one, b".." | [b'.', b'.', b';', ..]))
 }
 
 /// [`decode_segments`] for a captured part. If `%2F` and backslashes only pad one segment, they are dropped, as by a server that

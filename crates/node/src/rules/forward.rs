@@ -15,15 +15,14 @@ use leasehold_limit::rules::{Domain, StoredOverrides};
 use leasehold_model::RulesVersion;
 use leasehold_wire::Message as _;
 use leasehold_wire::proto::leasehold::peer::v1::{RulesEditReply, RulesEditRequest};
-use tokio::time::timeout;
 
 use super::RuleStore;
-use super::rule_store::{rewrite_domain_text, run_blocking};
+use super::rule_store::{rewrite_domain_text, run_blocking, too_many_changes};
 use crate::authority::NodeAuthority;
 use crate::core::Core;
 
 /// How long the leader tries. It gives up before the sender does, whose later changes the edit could otherwise undo.
-const EDIT_TIMEOUT: Duration = Duration::from_secs(3);
+const EDIT_TIMEOUT_MS: u64 = 3_000;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Asks the leader to change a domain as `new` differs from `old`. Returns the resulting version, if it confirms one.
@@ -34,7 +33,8 @@ pub(super) async fn forward(
     new: String,
 ) -> Option<RulesVersion> {
     let edit = run_blocking(move || difference(old.as_deref().unwrap_or_default(), &new)).await.ok()?;
-    let request = RulesEditRequest { domain: domain.into(), actor: actor.into(), ..edit };
+    let deadline_ms = now_ms(cluster)? + EDIT_TIMEOUT_MS;
+    let request = RulesEditRequest { domain: domain.into(), actor: actor.into(), deadline_ms, ..edit };
     let reply = cluster.forward_rules_edit(request.encode_to_vec().into(), REPLY_TIMEOUT).await?;
     RulesEditReply::decode(reply).ok()?.version.map(RulesVersion)
 }
@@ -54,15 +54,22 @@ pub(crate) fn register_edit_handler<A: NodeAuthority>(cluster: &Cluster, core: &
 
 async fn make_as_leader(store: RuleStore, edit: RulesEditRequest) -> Option<RulesVersion> {
     let RuleStore::Cluster { rules, cluster } = store else { return None };
-    // A former leader may have been stalled since the request was sent.
     if !cluster.leads_control_group() {
         return None;
     }
-    let (in_force, domain, actor) = (Arc::clone(rules.in_force()), edit.domain.clone(), edit.actor.clone());
-    let rewrite =
-        move |text: Option<&str>| apply(&edit, text, in_force.require_domain(&edit.domain).ok().as_ref());
-    let made = rewrite_domain_text(&rules, &cluster, &domain, None, &actor, Arc::new(rewrite));
-    timeout(EDIT_TIMEOUT, made).await.ok()?.ok()
+    let (domain, actor) = (edit.domain.clone(), edit.actor.clone());
+    let (in_force, clocks) = (Arc::clone(rules.in_force()), cluster.clone());
+    let rewrite = move |text: Option<&str>| {
+        if now_ms(&clocks).is_none_or(|now_ms| now_ms > edit.deadline_ms) {
+            return Err(too_many_changes());
+        }
+        apply(&edit, text, in_force.require_domain(&edit.domain).ok().as_ref())
+    };
+    rewrite_domain_text(&rules, &cluster, &domain, None, &actor, Arc::new(rewrite)).await.ok()
+}
+
+fn now_ms(cluster: &Cluster) -> Option<u64> {
+    Some(cluster.majority_wall_time()?.0 / 1_000_000)
 }
 
 /// The edit that turns one text of a domain into another. Overrides keep their order, and new ones come last.

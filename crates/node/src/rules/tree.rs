@@ -27,7 +27,7 @@ impl Source {
         };
         let adds_no_domain = |file: &RuleFile| match valid_book(std::slice::from_ref(file)) {
             Some(book) => book.domains.keys().all(|domain| top_book.domains.contains_key(domain)),
-            None => !["domain", "descriptors"].iter().any(|field| file.text.contains(field)),
+            None => !looks_like_rules(&file.text),
         };
         if valid_book(&files).is_some() || !files.iter().all(adds_no_domain) {
             return tree;
@@ -73,11 +73,13 @@ fn is_rule_file(name: &str, path: &Path) -> bool {
     if name.ends_with(".yaml") || name.ends_with(".yml") {
         return true;
     }
-    let has_field =
-        |text: &str, field| text.contains(&format!("{field}:")) || text.contains(&format!("\"{field}\""));
     ![".yaml", ".yml", ".md", ".bak", "~"].iter().any(|mark| name.contains(mark))
-        && read_text(path, FILE_BYTES_MAX)
-            .is_ok_and(|text| has_field(&text, "domain") || has_field(&text, "descriptors"))
+        && read_text(path, FILE_BYTES_MAX).is_ok_and(|text| looks_like_rules(&text))
+}
+
+fn looks_like_rules(text: &str) -> bool {
+    let has_field = |field| text.contains(&format!("{field}:")) || text.contains(&format!("\"{field}\""));
+    has_field("domain") || has_field("descriptors")
 }
 
 #[cfg(test)]
@@ -89,7 +91,7 @@ mod tests {
         let [own, other] = ["a", "b"].map(|domain| format!("{{ domain: {domain}, descriptors: [] }}"));
         for (nested, is_ignored) in [
             (&[&*own][..], true),
-            (&["resources: []", &own], true),
+            (&["host: mydomain.example", &own], true),
             (&[&other], false),
             (&[&own, &other], false),
             (&["{ domain: b, descriptors: [ }"], false),

@@ -204,9 +204,9 @@ fn to_text(request: &Request, verdicts: &[Verdict<'_>], fresh: bool) -> String {
                     Some(key) => {
                         let _ = writeln!(text, "  counter   {key}");
                     }
-                    None => {
-                        text.push_str("  counter   none: an attribute of the key is absent, so it refuses\n")
-                    }
+                    None => text.push_str(
+                        "  counter   none: an attribute of the key is absent or ambiguous, so it refuses\n",
+                    ),
                 }
                 if let (Some(decision), true) = (decision, fresh) {
                     let _ = writeln!(text, "  answer    {}", answer(decision));

@@ -76,7 +76,7 @@ function table(matched) {
 }
 
 function outcome(rule) {
-  if (rule.outcome === "unidentified") return "refuses: an attribute that it counts by is absent";
+  if (rule.outcome === "unidentified") return "refuses: an attribute that it counts by is absent or ambiguous";
   if (rule.outcome === "unavailable") return `unavailable: ${rule.on_unavailable}`;
   if (rule.allowed) return "allows";
   return rule.retry_after_ms ? `refuses, for ${left(rule.retry_after_ms)}` : "refuses";

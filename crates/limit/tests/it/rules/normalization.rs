@@ -303,7 +303,7 @@ fn a_separator_that_only_some_servers_see_gives_a_captured_part_no_new_counter()
         assert_eq!(keys(&book, &[("path", "/x/../users/ann/posts?q=/../")]), of("ann"), "{fields}");
         // Where two servers find different users, it is refused.
         assert_eq!(of("ann/..%2Fbob%2Fx/.."), [None], "{fields}");
-        for id in ["x/..%2Fann", r"x/..\ann"] {
+        for id in ["x/..%2Fann", "x/..;/ann", r"x/..\ann"] {
             assert_eq!(of(id), if fields == POSTS { of("ann") } else { vec![None] }, "{id}, {fields}");
         }
     }
