@@ -107,7 +107,7 @@ def view(request: HttpRequest, **_: str) -> HttpResponseBase:
 settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], SECRET_KEY="test", LOGGING_CONFIG=None)
 urlpatterns = [
     path("api/v1/", include([re_path(r"^login/?$", view)])),
-    re_path(r"^myOrgs/(?P<org>[^/]+)/", include([path("apiKeys", view)])),
+    re_path(r"^myOrgs(?:/(?P<org>[^/]+))?/", include([path("apiKeys", view)])),
     path("admin/login", view),
     path("items", view),
     path("users/<str:id>", view),

@@ -2,7 +2,7 @@
 // router's own layers.
 
 import { unescape as percentDecode } from "node:querystring";
-import type { Request } from "express";
+import type { Application, Request } from "express";
 import { foldCase, type Step } from "./express-case.js";
 import { innerLayers, type Layer, layersOf, type Match, match } from "./express-layer.js";
 import { respell, segmentsOf, spellingsUnderWildcard, withBraces } from "./path.js";
@@ -31,8 +31,8 @@ export function isFromExpressWs(request: Request): boolean {
 export function pathAndRoute(request: Request): { path: string[]; route?: string } {
   const { app } = request;
   const sent = request.baseUrl + request.path;
-  const mount = segmentsOf(app.path());
-  const withinApp = sent.replace(new RegExp(`^(/+[^/]+){${mount.length}}`), "") || "/";
+  const mount = mountOf(request);
+  const withinApp = withoutSegments(sent, mount.length);
   const prefix = mount.map((segment) => `/${segment}`).join("");
   const { chosen, steps } = choose(
     candidates(layersOf(app) ?? [], withinApp, request.method.toLowerCase(), prefix, []),
@@ -50,6 +50,32 @@ export function pathAndRoute(request: Request): { path: string[]; route?: string
   const first = exact && !chosen?.wildcard ? [counted] : spellingsUnderWildcard(counted, original(sent));
   // Rules match any of these values, and count by the first that matches.
   return { path: [...new Set([...first, folded, path])], route };
+}
+
+/**
+ * The segments above the request's application. It knows only its last mount, and none in a router. If that does not explain
+ * `baseUrl`, the request's own segments stand in.
+ */
+function mountOf({ app, baseUrl, path }: Request): string[] {
+  const base = segmentsOf(baseUrl.toLowerCase());
+  const explainsRest = (depth: number) =>
+    depth >= base.length ||
+    layersOf(app)?.some((layer) => !layer.route && match(layer, withoutSegments(baseUrl + path, depth))?.path);
+  const fits = (segment: string, index: number) => !/^[\w.~-]+$/.test(segment) || segment.toLowerCase() === base[index];
+  const declared = mountPaths(app)
+    .map(segmentsOf)
+    .find((mount) => mount.every(fits) && explainsRest(mount.length));
+  return declared ?? base.slice(0, [...base.keys()].find(explainsRest));
+}
+
+function mountPaths(app: Application & { parent?: Application }): string[] {
+  return app.parent
+    ? mountPaths(app.parent).flatMap((above) => [app.mountpath].flat().map((own) => above + own))
+    : [""];
+}
+
+function withoutSegments(path: string, count: number): string {
+  return path.replace(new RegExp(`^(/+[^/]+){${count}}`), "") || "/";
 }
 
 /** The route, and the steps that describe the path. Without a specific route, those are the steps of all candidates. */

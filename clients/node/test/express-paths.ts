@@ -74,6 +74,19 @@ for (const [version, framework] of [[5, express] as const, [4, require("express4
     });
   }
 
+  const mounts: Record<string, (app: Express, limited: Express) => unknown> = {
+    "at several paths": (app, limited) => app.use(["/other", "/files"], limited),
+    "a second time": (app, limited) => app.use("/files", limited).use("/other", limited),
+    "in a router": (app, limited) => app.use(framework.Router().use("/files", limited)),
+  };
+  for (const [name, mount] of Object.entries(mounts)) {
+    test(`Express ${version} finds the route if the limiter's application is mounted ${name}`, async (t) => {
+      const app = framework();
+      mount(app, framework().use(limiter("buckets")).get("/:bucket/x.json", handler));
+      await check(t, app, BUCKETS);
+    });
+  }
+
   test(`Express ${version} keeps a parameter's case above the limiter's application`, async (t) => {
     const limited = framework().use(limiter("buckets")).get(`/${rest}`, handler);
     await check(t, framework().use(version === 4 ? "/files/:bucket([a-z%0-9]+)" : "/files/:bucket", limited), BUCKETS);

@@ -132,5 +132,7 @@ def _path_and_route(request: HttpRequest) -> tuple[str, str | None]:
         route = route.removeprefix(pattern.language_prefix)
     # re_path: named groups become parameters; anchors, an optional final slash and escapes go.
     route = re.sub(r"\(\?P<(\w+)>(?:[^()]|\([^()]*\))*\)", r"{\1}", route)
+    # Optional parts are written as if present.
+    route = re.sub(r"\(\?:([^()|]*)\)\?", r"\1", route)
     route = re.sub(r"^\^|(/\?)?(\$|\\Z)?$|\\(?=[.-])", "", route)
     return path, "/" + with_braces(route)
