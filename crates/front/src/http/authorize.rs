@@ -157,7 +157,7 @@ fn decimal<T: std::str::FromStr>(text: &str) -> Option<T> {
 
 /// The request that a client sent to the proxy.
 struct Original<'a> {
-    method: &'a [u8],
+    method: Cow<'a, [u8]>,
     path: &'a [u8],
     host: Option<Vec<u8>>,
 }
@@ -168,7 +168,7 @@ impl<'a> Original<'a> {
         let host = parts.headers.get(HOST).map(HeaderValue::as_bytes);
         let host = host.or_else(|| parts.uri.authority().map(|authority| authority.as_str().as_bytes()));
         Self {
-            method: parts.method.as_str().as_bytes(),
+            method: method_name(parts.method.as_str().as_bytes()),
             path: parts.uri.path().as_bytes(),
             host: host.and_then(host_name),
         }
@@ -219,9 +219,15 @@ impl ForwardedHeaders {
             }
             None => own.host,
         };
-        let method = single_header(headers, &self.method)?.map_or(own.method, HeaderValue::as_bytes);
+        let method =
+            single_header(headers, &self.method)?.map_or(own.method, |sent| method_name(sent.as_bytes()));
         Ok(Original { method, path, host })
     }
+}
+
+/// Some proxies pass on `post`, which Flask and Django take for `POST`.
+fn method_name(sent: &[u8]) -> Cow<'_, [u8]> {
+    if sent.iter().any(u8::is_ascii_lowercase) { sent.to_ascii_uppercase().into() } else { sent.into() }
 }
 
 /// Rejects a repeated header: the proxy sets it once, so the other value came from the client.
@@ -299,7 +305,7 @@ fn attributes<'a>(
 ) -> Vec<Attribute<'a>> {
     let mut attributes = Vec::with_capacity(4 + config.headers.len());
     attributes.push(Attribute { name: "path", value: original.path });
-    attributes.push(Attribute { name: "method", value: original.method });
+    attributes.push(Attribute { name: "method", value: &original.method });
     if let Some(host) = &original.host {
         attributes.push(Attribute { name: "host", value: host });
     }

@@ -81,6 +81,17 @@ async fn nginx_headers_give_the_original_request() {
 }
 
 #[tokio::test]
+async fn a_method_counts_in_upper_case() {
+    let headers = [
+        ("x-original-method", "pOst"),
+        ("x-original-uri", "/login"),
+        ("host", "shop.example"),
+        ("x-forwarded-for", "203.0.113.7"),
+    ];
+    check(&headers, "path=/login method=POST host=shop.example ip=203.0.113.7").await;
+}
+
+#[tokio::test]
 async fn traefik_and_caddy_headers_give_the_original_request() {
     let headers = [
         ("x-forwarded-method", "PUT"),

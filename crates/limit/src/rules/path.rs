@@ -69,7 +69,7 @@ pub(super) fn readings(target: &[u8]) -> Option<Readings> {
 fn readings_of_path(target: &[u8]) -> Option<Readings> {
     let (path, query) = split_query(target);
     let ambiguous = |pair: &[u8]| matches!(pair, [_, b'%' | b';' | b'\\' | 0x80..] | b"..");
-    if !path.windows(2).any(ambiguous) {
+    if !path.windows(2).any(ambiguous) && !path.ends_with(b"/.") {
         let alone = || Readings {
             destinations: Vec::new(),
             unresolved: None,
@@ -83,7 +83,11 @@ fn readings_of_path(target: &[u8]) -> Option<Readings> {
     let mut destinations =
         [&servlet, &plain, &slashed, &whatwg].map(|path| remove_dot_segments(path)).to_vec();
     destinations.dedup();
-    let decoded = destinations.iter().map(|path| decode_segments(path));
+    // File servers take `a/.` for `a`.
+    let ends_in_dots = slashed.ends_with(b"/.") || slashed.ends_with(b"/..");
+    let files = destinations.iter().filter_map(|path| path.strip_suffix(b"/"));
+    let files = files.filter(|file| ends_in_dots && !file.is_empty());
+    let decoded = destinations.iter().map(Vec::as_slice).chain(files).map(decode_segments);
     let mut spellings: Vec<_> = decoded.flat_map(|path| [path.clone(), encode(&path)]).collect();
     spellings.dedup();
     let unresolved =

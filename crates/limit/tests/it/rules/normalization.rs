@@ -108,6 +108,15 @@ fn a_condition_still_matches_the_path_as_sent() {
 }
 
 #[test]
+fn a_final_dot_segment_also_names_the_file_before_it() {
+    let book = one("when: { path: /a.zip }, per: [path]");
+    for path in ["/a.zip/.", "/a.zip/%2e?x", "/a.zip%2F.", "/a.zip/x/..", "/a.zip%2Fx%2F%2E%2E"] {
+        assert_eq!(keys(&book, &[("path", path)]), keys(&book, &[("path", "/a.zip")]), "{path}");
+    }
+    assert_eq!(keys(&book, &[("path", "/a.zip/./")]), []);
+}
+
+#[test]
 fn an_encoded_slash_meets_a_condition_in_either_reading() {
     condition_on("path", "/api/login", &["/api%2flogin", "/%2Fapi/login"], &["/api%252Flogin"]);
     condition_on("path", "'/projects/{id}'", &["//projects/a%2Fb", "//projects/..%2Fb"], &[]);
