@@ -51,6 +51,39 @@ fn a_cancellation_leaves_other_usage_to_refill_at_the_current_rate() {
 }
 
 #[test]
+fn a_later_reservation_that_is_cancelled_costs_an_earlier_one_nothing() {
+    everywhere(&["limit: 60/min, burst: 1000"], async |world| {
+        assert!(world.send(0, &Call::check("a", 400)).await.is_allowed());
+        let first = reserve(world, 200).await.unwrap();
+        pause(1_000).await;
+        settle(world, &reserve(world, 400).await.unwrap(), 0).await;
+        pause(300_000).await;
+        settle(world, &first, 0).await;
+        assert_used(world, 98, 4).await;
+    });
+}
+
+#[test]
+fn overlapping_reservations_are_charged_their_true_costs() {
+    everywhere(&["limit: 60/min, burst: 1000"], async |world| {
+        let mut open = std::collections::VecDeque::new();
+        assert!(world.send(0, &Call::check("a", 100)).await.is_allowed());
+        // Their true costs equal the refill.
+        for _ in 0..30 {
+            open.push_back(reserve(world, 100).await.expect("room"));
+            pause(50_000).await;
+            if open.len() > 5 {
+                settle(world, &open.pop_front().unwrap(), 50).await;
+            }
+        }
+        for last in &open {
+            settle(world, last, 50).await;
+        }
+        assert_used(world, 95, 8).await;
+    });
+}
+
+#[test]
 fn a_limit_that_was_changed_back_applies_to_a_settlement() {
     everywhere(&["limit: 1000/day, burst: 1000"], async |world| {
         let open = reserve(world, 900).await.unwrap();

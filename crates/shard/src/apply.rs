@@ -160,9 +160,7 @@ impl Shard {
         for demand in acquire.demands.iter().filter(|_| evaluated.has_holds) {
             self.apply_to_reservation(limits, demand, &acquire.demands, at);
         }
-        // Buckets with a new reservation start to record what is credited to them, so that settling returns
-        // only what is left of its own charge.
-        self.start_reservation_credit_logs(limits, &acquire.demands, &acquired);
+        self.observe_reservation(limits, &acquire.demands, &acquired);
         let reply = Reply::Acquired(acquired);
         if let Some((id, fingerprint, tenant)) = evaluated.cache_under {
             self.replies.remember(CachedReply { id, at, fingerprint, tenant, reply: reply.clone() });

@@ -19,6 +19,7 @@ mod guard;
 mod import;
 mod link;
 mod lockouts;
+mod lowest_usage;
 mod refusals;
 mod reservation;
 mod reset;

@@ -161,7 +161,6 @@ impl Shard {
             .fold(refunded_at, |latest, other| latest.max(other.refunded_at));
         let credited = removed
             .fold(0_u64, |sum, &usage| sum.saturating_add(self.credit_dated(key, spec, usage, latest, at)));
-        self.log_credit_for_reservations(key, spec, units, at);
         let rest = if units == u64::MAX { 0 } else { units - credited };
         let refunded_at = if rest > 0 || fraction.is_some() { latest } else { refunded_at };
         let credit = PendingCredit { refunded_at, ..PendingCredit::remote(rest, date, spec) };

@@ -123,7 +123,7 @@ impl Shard {
             {
                 self.export(*key, spec, at, Change::credit(0));
             }
-            self.log_credit_for_reservations(*key, spec, *units, at);
+            self.observe_credit(*key, spec, *units, None, at);
             if self.is_exported(*key, spec) || self.is_leased(*key) {
                 let rest = PendingCredit::local(effect.uncredited_units, at);
                 self.keep_pending_credit(*key, rest, *units, at);

@@ -131,9 +131,10 @@ impl Shard {
                 let usage = Usage { at: event.at, units: charge.units };
                 self.apply_pending_credits(key, spec, usage, charge.since, at);
             }
-            &Change::Credit { units, made_after, .. } => {
+            &Change::Credit { units, reserved_at, made_after } => {
                 self.undo_duplicate_settlement(from, event, at);
                 self.import_credit(key, spec, &[Usage { at: event.at, units }], made_after, at);
+                self.observe_credit(key, spec, units, reserved_at, at);
             }
             // A shaper takes no credit, and only a shadow rule has concurrent charges.
             Change::Reset { .. } if matches!(spec.limit.algorithm(), Algorithm::Shaper { .. }) => {

@@ -16,12 +16,7 @@ use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
 use super::dated_credit::Usage;
 use super::event::{Change, Charge};
-use crate::{Acquired, Demand, LimitSpec, Refund, RefundItem, Shard};
-
-/// Derives the key of the log of a bucket's recent credits.
-const CREDITS_SALT: u64 = u64::from_be_bytes(*b"credited");
-/// The exact entries of that log. Older ones can be dated later, which can only reduce a credit.
-const CREDITS_MAX: u64 = 128;
+use crate::{Demand, LimitSpec, Refund, RefundItem, Shard};
 
 /// The lowest bits of a key's high half, which a hold shares with its counter.
 const SHARED_BITS: u32 = 16;
@@ -70,7 +65,7 @@ impl LimitSpec {
     }
 
     /// A sliding log that is stored wherever a counter under this limit is.
-    fn side_log(&self, n: u64, period: Nanos) -> Self {
+    pub(super) fn side_log(&self, n: u64, period: Nanos) -> Self {
         let log = Limit::new(Algorithm::SlidingLog, n, period.max(Nanos(1))).expect("the period is not zero");
         // Even beside a strict limit, each region decides on this log by what has reached it, without claims.
         let copy = self
@@ -184,7 +179,8 @@ impl Shard {
         self.export(key, spec, charged_at, Change::Charge { charge: Charge::new(units, 0, since) });
     }
 
-    /// Credits the `unused` tokens of a reservation's charge, here and at the peers.
+    /// Credits the `unused` tokens of a reservation's charge, here and at the peers. A bucket gets no more than its
+    /// [lowest usage](super::lowest_usage) since.
     fn release(
         &mut self,
         &Demand { key, ask, .. }: &Demand,
@@ -205,13 +201,20 @@ impl Shard {
         };
         let since_change = change.and_then(|(current, _)| current.limit.refill_in(at.since(changed_at)));
         let refilled = refilled.saturating_add(since_change.unwrap_or(0));
-        // A bucket is credited no more than its lowest usage since the reservation, because refill and other credits have
-        // already returned the rest. `ask.max` is its usage right after the reservation, and `ask.min` the estimate.
-        let lowest = ask
-            .max
-            .saturating_sub(self.credited_since(key, charged_at))
-            .max(ask.min)
-            .saturating_sub(refilled);
+        // `ask.max` is the bucket's usage right after the reservation, and `ask.min` the estimate.
+        let unobserved = ask.max.saturating_sub(refilled);
+        let observed = self.lowest_usage(key, at).map_or(unobserved, |mut lowest| {
+            let limits =
+                [Some(&**spec), stored.as_deref(), current].into_iter().flatten().map(|spec| &spec.limit);
+            let refill_in = |span| {
+                limits.clone().filter_map(|limit| limit.refill_in(span)).fold(0, u64::max).min(refilled)
+            };
+            lowest.observe(at, (self.whole_usage(key, spec, at), 0), refill_in);
+            // Observations under a changed limit may have missed some of the refill.
+            let has_changed = limits.clone().any(|limit| !limit.has_same_parameters(&spec.limit));
+            lowest.since(charged_at, ask.min, refill_in).min(if has_changed { unobserved } else { u64::MAX })
+        });
+        let lowest = observed.max(ask.min.saturating_sub(refilled));
         if lowest < unused {
             // The refill that stands in for the rest must stay, even if the rate has been lowered.
             self.change_counter(key, spec, at, |limit, state, out| {
@@ -226,7 +229,7 @@ impl Shard {
             lowest.min(spec.limit.cap()).saturating_sub(stored.limit.cap().max(lowest - unused))
         });
         let units = self.credit(key, spec, unused - clipped, at);
-        self.log_credit_for_reservations(key, spec, units, at);
+        self.observe_credit(key, spec, units, Some(charged_at), at);
         // The peers convert their copies too.
         let converted_to = change.map(|(current, _)| Arc::new(current.clone()));
         self.export(
@@ -247,77 +250,6 @@ impl Shard {
         }
         self.change_counter(key, current, at, |_, _, _| ());
         Some(current.since.max(charged_at).min(at))
-    }
-
-    /// Starts the log of credits for each bucket in which a new reservation waits for earlier usage to refill.
-    pub(crate) fn start_reservation_credit_logs(
-        &mut self,
-        limits: &[LimitSpec],
-        demands: &[Demand],
-        acquired: &Acquired,
-    ) {
-        let holds = demands.iter().filter(|demand| demand.operation(limits) == Operation::Hold);
-        let Some(ttl) = holds.filter_map(|hold| Some(hold.spec(limits)?.limit.period())).max() else {
-            return;
-        };
-        for (demand, decision) in demands.iter().zip(&acquired.decisions) {
-            let needed_for = decision.reset_after.min(ttl);
-            if let Some(spec) = demand.spec(limits)
-                && matches!(spec.limit.fresh(), State::Bucket(_))
-                && (1..spec.limit.usage_after(decision)).contains(&decision.granted)
-                && !self.logs_credits(demand.key, acquired.at.after(needed_for))
-            {
-                // An empty log would be evicted. This entry is from before the reservation, which therefore ignores it.
-                self.append_credit(demand.key, spec, 1, acquired.at.before(Nanos(1)), needed_for);
-            }
-        }
-    }
-
-    /// Remembers a settlement's or refund's credit to a bucket that may have open reservations.
-    pub(super) fn log_credit_for_reservations(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) {
-        let operation = spec.limit.operation();
-        if units > 0
-            && (operation.hold().is_some() || operation == Operation::Refund)
-            && self.logs_credits(key, at)
-        {
-            self.append_credit(key, spec, units, at, Nanos::ZERO);
-        }
-    }
-
-    fn logs_credits(&self, key: Key, at: Stamp) -> bool {
-        self.tenant_if_in_use(hold_key(key, CREDITS_SALT), at).is_some()
-    }
-
-    /// An entry lasts twice the time that the bucket takes to refill, so that few reservations have to add one. A reservation
-    /// in debt can need it for longer, so the period of a log in use never shrinks.
-    fn append_credit(
-        &mut self,
-        key: Key,
-        spec: &LimitSpec,
-        units: u64,
-        credited_at: Stamp,
-        needed_for: Nanos,
-    ) {
-        let (log_key, at) = (hold_key(key, CREDITS_SALT), self.last());
-        let in_use = self.stored_spec(log_key).filter(|_| self.logs_credits(key, at));
-        let two_refills = spec.limit.charge_expiry(spec.limit.cap().saturating_mul(2), at).since(at);
-        let needed = needed_for.0.saturating_mul(2);
-        // Rounded up, because the shard stores each distinct limit once.
-        let rounded = Nanos(needed.checked_next_power_of_two().unwrap_or(u64::MAX));
-        let period = if needed > two_refills.0 { rounded } else { two_refills };
-        let log = spec.side_log(CREDITS_MAX, in_use.map_or(period, |log| period.max(log.limit.period())));
-        self.change_counter(log_key, &log, at, |limit, state, _| {
-            limit.record_past(state, at, units, credited_at, 0)
-        });
-    }
-
-    fn credited_since(&self, key: Key, since: Stamp) -> u64 {
-        let counter = self.table.get(hold_key(key, CREDITS_SALT));
-        let Some(State::Log(log)) = counter.as_ref().map(|counter| counter.state.get()) else { return 0 };
-        log.entries()
-            .iter()
-            .filter(|&&(at, _)| at >= since)
-            .fold(0, |sum, &(_, units)| sum.saturating_add(units))
     }
 }
 

@@ -1,0 +1,213 @@
+//! Tracks a bucket's lowest usage since each of its recent reservations. That is the most that a settlement may credit: with
+//! less usage than that, the bucket would have been full, and its refill lost.
+//!
+//! The bucket is observed at each reservation, settlement and refund. In between it is assumed only to refill, which can only
+//! reduce a credit. The observations are stored as a sliding log beside the bucket, whose entries are the rises from one to the next.
+
+use leasehold_limit::{LogState, Operation, State};
+use leasehold_model::{Key, Nanos, Stamp};
+
+use super::reservation::hold_key;
+use crate::{Acquired, Demand, LimitSpec, Shard};
+
+/// Derives the key of the log.
+const LOG_SALT: u64 = u64::from_be_bytes(*b"lowwater");
+/// Beyond this many observations, the smallest rise is dated later.
+const STEPS_MAX: u8 = 128;
+
+/// Times, each with the lowest usage from then to the last. Both ascend.
+#[derive(Debug, Default)]
+pub(super) struct LowestUsage(Vec<(Stamp, u64)>);
+
+impl LowestUsage {
+    fn from_log(log: &LogState) -> Self {
+        let mut usage = 0_u64;
+        let step = |&(at, rise): &(Stamp, u64)| {
+            usage = usage.saturating_add(rise);
+            (at, usage)
+        };
+        let mut steps: Vec<_> = log.entries().iter().map(step).collect();
+        if let Some((_, last)) = steps.last_mut() {
+            *last = last.saturating_sub(1);
+        }
+        Self(steps)
+    }
+
+    /// A log has no empty entries, so the last one has an extra token that keeps its time.
+    fn into_log(mut self) -> LogState {
+        if let Some((_, last)) = self.0.last_mut() {
+            *last = last.saturating_add(1);
+        }
+        self.0.dedup_by_key(|&mut (_, usage)| usage);
+        self.0.retain(|&(_, usage)| usage > 0);
+        let rise = |steps: &[(Stamp, u64)], index: usize| {
+            steps[index].1 - index.checked_sub(1).map_or(0, |before| steps[before].1)
+        };
+        if self.0.len() > STEPS_MAX.into()
+            && let Some(smallest) = (0..self.0.len() - 1).min_by_key(|&index| rise(&self.0, index))
+        {
+            self.0.remove(smallest);
+        }
+        (0..self.0.len()).map(|index| (self.0[index].0, rise(&self.0, index))).collect()
+    }
+
+    /// Adds an observation of `usage`, of which `charged` is new.
+    pub(super) fn observe(
+        &mut self,
+        at: Stamp,
+        (usage, charged): (u64, u64),
+        refill_in: impl Fn(Nanos) -> u64,
+    ) {
+        let Some(&(last_at, last)) = self.0.last() else { return self.0.push((at, usage)) };
+        let lowest = last.saturating_sub(refill_in(at.since(last_at))).min(usage.saturating_sub(charged));
+        self.0.pop_if(|_| last_at >= at);
+        self.0.iter_mut().for_each(|(_, usage)| *usage = lowest.min(*usage));
+        self.0.push((at.max(last_at), usage));
+    }
+
+    /// Takes `units` off the usage from `since` on.
+    fn credit(&mut self, units: u64, since: Stamp) {
+        let first = self.0.partition_point(|&(at, _)| at <= since).saturating_sub(1);
+        let (earlier, later) = self.0.split_at_mut(first);
+        later.iter_mut().for_each(|(_, usage)| *usage = usage.saturating_sub(units));
+        let lowest = later.first().map_or(0, |&(_, usage)| usage);
+        earlier.iter_mut().for_each(|(_, usage)| *usage = lowest.min(*usage));
+    }
+
+    /// The lowest usage since a reservation of `estimate`. Until an observation, it is at least what is left of that.
+    pub(super) fn since(&self, reserved_at: Stamp, estimate: u64, refill_in: impl Fn(Nanos) -> u64) -> u64 {
+        let lowest = |&(at, usage): &(Stamp, u64)| match at <= reserved_at {
+            true => usage,
+            false => usage.min(estimate.saturating_sub(refill_in(at.since(reserved_at)))),
+        };
+        self.0.iter().map(lowest).max().unwrap_or(0)
+    }
+}
+
+impl Shard {
+    /// The observations of a bucket. There are none until a reservation is made while it has other usage.
+    pub(super) fn lowest_usage(&self, key: Key, at: Stamp) -> Option<LowestUsage> {
+        let log_key = hold_key(key, LOG_SALT);
+        self.tenant_if_in_use(log_key, at)?;
+        let State::Log(log) = self.table.get(log_key)?.state.into_owned() else { return None };
+        Some(LowestUsage::from_log(&log))
+    }
+
+    /// A bucket's whole tokens of usage, without those that are leased and may come back.
+    pub(super) fn whole_usage(&self, key: Key, spec: &LimitSpec, at: Stamp) -> u64 {
+        let (limit, state) = self.read_counter(key, spec, at);
+        let usage = limit.refill_in(limit.fresh_at(&state).since(at)).unwrap_or(0);
+        usage.saturating_sub(self.ledger.outstanding(key, at).units())
+    }
+
+    /// Observes each bucket of a new reservation.
+    pub(crate) fn observe_reservation(
+        &mut self,
+        limits: &[LimitSpec],
+        demands: &[Demand],
+        acquired: &Acquired,
+    ) {
+        let holds = demands.iter().filter(|demand| demand.operation(limits) == Operation::Hold);
+        let Some(ttl) = holds.filter_map(|hold| Some(hold.spec(limits)?.limit.period())).max() else {
+            return;
+        };
+        for (demand, decision) in
+            demands.iter().zip(&acquired.decisions).filter(|(_, decision)| decision.granted > 0)
+        {
+            if let Some(spec) = demand.spec(limits)
+                && matches!(spec.limit.fresh(), State::Bucket(_))
+                && let Some(stored) = self.stored_spec(demand.key)
+                && let Some(mut lowest) = self.lowest_usage(demand.key, acquired.at).or_else(|| {
+                    (decision.granted < spec.limit.usage_after(decision)).then(LowestUsage::default)
+                })
+            {
+                let usage = (self.whole_usage(demand.key, spec, acquired.at), decision.granted);
+                lowest.observe(acquired.at, usage, |span| stored.limit.refill_in(span).unwrap_or(0));
+                self.store_lowest_usage(demand.key, spec, lowest, decision.reset_after.min(ttl));
+            }
+        }
+    }
+
+    /// Observes a bucket after a settlement or refund has credited `units`. A settlement corrects the usage as of its reservation.
+    pub(super) fn observe_credit(
+        &mut self,
+        key: Key,
+        spec: &LimitSpec,
+        units: u64,
+        reserved_at: Option<Stamp>,
+        at: Stamp,
+    ) {
+        let operation = spec.limit.operation();
+        if units > 0
+            && (operation.hold().is_some() || operation == Operation::Refund)
+            && let Some(mut lowest) = self.lowest_usage(key, at)
+            && let Some(stored) = self.stored_spec(key)
+        {
+            let before = self.whole_usage(key, spec, at).saturating_add(units);
+            lowest.observe(at, (before, 0), |span| stored.limit.refill_in(span).unwrap_or(0));
+            lowest.credit(units, reserved_at.unwrap_or(at));
+            self.store_lowest_usage(key, spec, lowest, Nanos::ZERO);
+        }
+    }
+
+    /// The log lasts for as long as the bucket takes to refill, or `needed_for` if it is in debt. Its period never shrinks.
+    fn store_lowest_usage(&mut self, key: Key, spec: &LimitSpec, lowest: LowestUsage, needed_for: Nanos) {
+        let (log_key, at) = (hold_key(key, LOG_SALT), self.last());
+        let in_use = self.tenant_if_in_use(log_key, at).and_then(|_| self.stored_spec(log_key));
+        let refill = spec.limit.refill_time(spec.limit.cap());
+        // Rounded up, because the shard stores each distinct limit once.
+        let rounded = Nanos(needed_for.0.checked_next_power_of_two().unwrap_or(u64::MAX));
+        let period = if needed_for > refill { rounded } else { refill };
+        let log =
+            spec.side_log(STEPS_MAX.into(), in_use.map_or(period, |log| period.max(log.limit.period())));
+        self.change_counter(log_key, &log, at, |_, state, _| *state = State::Log(lowest.into_log()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// Each step waits, and then reserves or settles. A token is refilled each nanosecond.
+        #[test]
+        fn settlements_leave_the_usage_of_the_true_costs(steps in prop::collection::vec((1..30_u64, 0..80_u64, 0..9_usize), 1..60)) {
+            let (mut lowest, mut usage, mut now) = (LowestUsage::default(), 0_u64, Stamp(0));
+            let (mut charges, mut open) = (Vec::<(Stamp, u64)>::new(), Vec::new());
+            for (wait, tokens, choice) in steps {
+                (now, usage) = (now.after(Nanos(wait)), usage.saturating_sub(wait));
+                if choice < open.len() {
+                    let (reserved_at, estimate) = &mut charges[open.swap_remove(choice)];
+                    lowest.observe(now, (usage, 0), |span| span.0);
+                    let unused = tokens.min(*estimate);
+                    let credit = unused.min(lowest.since(*reserved_at, *estimate, |span| span.0));
+                    lowest.credit(credit, *reserved_at);
+                    (usage, *estimate) = (usage - credit, *estimate - unused);
+                } else {
+                    usage += tokens;
+                    lowest.observe(now, (usage, tokens), |span| span.0);
+                    open.push(charges.len());
+                    charges.push((now, tokens));
+                }
+                lowest = LowestUsage::from_log(&lowest.into_log());
+
+                let replay = |(last, usage): (Stamp, u64), &(at, cost): &(Stamp, u64)| (at, usage.saturating_sub(at.since(last).0) + cost);
+                prop_assert_eq!(usage, charges.iter().chain(&[(now, 0)]).fold((Stamp(0), 0), replay).1);
+            }
+        }
+    }
+
+    #[test]
+    fn too_many_observations_lose_the_smallest_rise() {
+        let mut lowest = LowestUsage::default();
+        for nth in 1..=u64::from(STEPS_MAX) + 1 {
+            let (usage, charged) = if nth == 50 { (491, 1) } else { (10 * nth, 10) };
+            lowest.observe(Stamp(nth), (usage, charged), |_| 0);
+            lowest = LowestUsage::from_log(&lowest.into_log());
+        }
+        assert_eq!(lowest.0.len(), STEPS_MAX.into());
+        assert_eq!([49, 50, 51].map(|nth| lowest.since(Stamp(nth), 0, |_| 0)), [490, 490, 510]);
+    }
+}
