@@ -1,5 +1,7 @@
 //! Reservations that are settled after their key's limit has changed, or its bucket has refilled.
 
+use leasehold_decide::{Decider as _, Settlement};
+
 use crate::quotas::{everywhere, reserve, settle};
 use crate::world::{Call, World, pause};
 
@@ -53,11 +55,14 @@ fn a_cancellation_leaves_other_usage_to_refill_at_the_current_rate() {
 #[test]
 fn a_later_reservation_that_is_cancelled_costs_an_earlier_one_nothing() {
     everywhere(&["limit: 60/min, burst: 1000"], async |world| {
-        assert!(world.send(0, &Call::check("a", 400)).await.is_allowed());
+        assert!(world.send(0, &Call::check("a", 600)).await.is_allowed());
         let first = reserve(world, 200).await.unwrap();
-        pause(1_000).await;
-        settle(world, &reserve(world, 400).await.unwrap(), 0).await;
-        pause(300_000).await;
+        for process in &world.processes {
+            pause(1_000).await;
+            let later = Call::check("a", 150).reserve(process).await.unwrap().reservation.unwrap();
+            assert!(process.settle(&later, Settlement::new(Some(0), &[]), None).await.unwrap());
+        }
+        pause(500_000 - 1_000 * world.processes.len() as u64).await;
         settle(world, &first, 0).await;
         assert_used(world, 98, 4).await;
     });

@@ -59,13 +59,20 @@ export function pathAndRoute(request: Request): { path: string[]; route?: string
 function mountOf({ app, baseUrl, path }: Request): string[] {
   const base = segmentsOf(baseUrl.toLowerCase());
   const explainsRest = (depth: number) =>
-    depth >= base.length ||
-    layersOf(app)?.some((layer) => !layer.route && match(layer, withoutSegments(baseUrl + path, depth))?.path);
+    depth >= base.length || hasMount(layersOf(app), withoutSegments(baseUrl + path, depth));
   const fits = (segment: string, index: number) => !/^[\w.~-]+$/.test(segment) || segment.toLowerCase() === base[index];
   const declared = mountPaths(app)
     .map(segmentsOf)
     .find((mount) => mount.every(fits) && explainsRest(mount.length));
   return declared ?? base.slice(0, [...base.keys()].find(explainsRest));
+}
+
+/** Whether anything is mounted at the start of `path`, also within routers that have no path of their own. */
+function hasMount(stack: Layer[] | undefined, path: string): boolean {
+  return (stack ?? []).some((layer) => {
+    const found = !layer.route && match(layer, path);
+    return found && (found.path !== "" || hasMount(innerLayers(layer), path));
+  });
 }
 
 function mountPaths(app: Application & { parent?: Application }): string[] {

@@ -87,6 +87,11 @@ for (const [version, framework] of [[5, express] as const, [4, require("express4
     });
   }
 
+  test(`Express ${version} finds the route if the limiter is below a router without a path`, async (t) => {
+    const limited = framework.Router().use(limiter("buckets")).get("/:bucket/x.json", handler);
+    await check(t, framework().use(framework.Router().use("/files", limited)), BUCKETS);
+  });
+
   test(`Express ${version} keeps a parameter's case above the limiter's application`, async (t) => {
     const limited = framework().use(limiter("buckets")).get(`/${rest}`, handler);
     await check(t, framework().use(version === 4 ? "/files/:bucket([a-z%0-9]+)" : "/files/:bucket", limited), BUCKETS);

@@ -47,6 +47,10 @@ impl Change<'_> {
         renewals: &[Renewal<'_>],
         at: Stamp,
     ) -> Charges {
+        // Its earlier entries may have shrunk, so adding to its copy would overstate it.
+        if self.before.is_some() && self.now.spec.tracks_lowest_usage() {
+            return Charges::new();
+        }
         let own = settlements.iter().filter(|settlement| settlement.counter.key == self.key);
         let with_returned =
             own.fold(self.now.usage(at), |sum, settlement| sum.saturating_add(settlement.units));

@@ -350,5 +350,6 @@ impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> RuleView<'r, C> 
 fn agreed_part<'a>(parts: impl Iterator<Item = Cow<'a, [u8]>>) -> Option<Result<Cow<'a, [u8]>, Ambiguous>> {
     let mut resolved = parts.filter(|part| !path::has_parent_segment(part) && !part.contains(&b';'));
     let first = resolved.next()?;
-    Some(if resolved.all(|part| part == first) { Ok(first) } else { Err(Ambiguous) })
+    let is_same = |part: Cow<'_, [u8]>| part == first || first.strip_suffix(b"/") == Some(&part);
+    Some(if resolved.all(is_same) { Ok(first) } else { Err(Ambiguous) })
 }

@@ -130,6 +130,7 @@ impl Shard {
                 // A refund may have arrived before this charge, whose tokens were spent at `since` or later.
                 let usage = Usage { at: event.at, units: charge.units };
                 self.apply_pending_credits(key, spec, usage, charge.since, at);
+                self.observe_import(key, spec, usage, at);
             }
             &Change::Credit { units, reserved_at, made_after } => {
                 self.undo_duplicate_settlement(from, event, at);

@@ -1,12 +1,13 @@
 //! Tracks a bucket's lowest usage since each of its recent reservations. That is the most that a settlement may credit: with
 //! less usage than that, the bucket would have been full, and its refill lost.
 //!
-//! The bucket is observed at each reservation, settlement and refund. In between it is assumed only to refill, which can only
+//! The bucket is observed at each reservation, settlement and refund, and at each charge from another region. In between it is assumed only to refill, which can only
 //! reduce a credit. The observations are stored as a sliding log beside the bucket, whose entries are the rises from one to the next.
 
-use leasehold_limit::{LogState, Operation, State};
-use leasehold_model::{Key, Nanos, Stamp};
+use leasehold_limit::{Algorithm, LogState, Operation, State};
+use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
+use super::dated_credit::Usage;
 use super::reservation::hold_key;
 use crate::{Acquired, Demand, LimitSpec, Shard};
 
@@ -43,7 +44,7 @@ impl LowestUsage {
         let rise = |steps: &[(Stamp, u64)], index: usize| {
             steps[index].1 - index.checked_sub(1).map_or(0, |before| steps[before].1)
         };
-        if self.0.len() > STEPS_MAX.into()
+        while self.0.len() > STEPS_MAX.into()
             && let Some(smallest) = (0..self.0.len() - 1).min_by_key(|&index| rise(&self.0, index))
         {
             self.0.remove(smallest);
@@ -65,6 +66,23 @@ impl LowestUsage {
         self.0.push((at.max(last_at), usage));
     }
 
+    /// As [`Self::observe`], with a step where the charge was made, unless a later one exists. Its settlement then lowers no
+    /// earlier step.
+    fn observe_late(
+        &mut self,
+        charged_at: Stamp,
+        at: Stamp,
+        (usage, charged): (u64, u64),
+        refill_in: impl Fn(Nanos) -> u64,
+    ) {
+        let last = self.0.last().copied().filter(|&(last_at, _)| last_at < charged_at && charged_at < at);
+        self.observe(at, (usage, charged), &refill_in);
+        if let Some((last_at, last)) = last {
+            let lowest = last.saturating_add(charged).saturating_sub(refill_in(at.since(last_at))).min(usage);
+            self.0.insert(self.0.len() - 1, (charged_at, lowest));
+        }
+    }
+
     /// Takes `units` off the usage from `since` on.
     fn credit(&mut self, units: u64, since: Stamp) {
         let first = self.0.partition_point(|&(at, _)| at <= since).saturating_sub(1);
@@ -81,6 +99,16 @@ impl LowestUsage {
             false => usage.min(estimate.saturating_sub(refill_in(at.since(reserved_at)))),
         };
         self.0.iter().map(lowest).max().unwrap_or(0)
+    }
+}
+
+impl LimitSpec {
+    /// Whether it is the limit of a log of a bucket's lowest usage, whose entries are no charges.
+    #[must_use]
+    pub fn tracks_lowest_usage(&self) -> bool {
+        self.version == RulesVersion(0)
+            && *self.limit.algorithm() == Algorithm::SlidingLog
+            && self.limit.n() == STEPS_MAX.into()
     }
 }
 
@@ -125,6 +153,18 @@ impl Shard {
                 lowest.observe(acquired.at, usage, |span| stored.limit.refill_in(span).unwrap_or(0));
                 self.store_lowest_usage(demand.key, spec, lowest, decision.reset_after.min(ttl));
             }
+        }
+    }
+
+    /// Observes a bucket after another region's charge, which may be a reservation.
+    pub(super) fn observe_import(&mut self, key: Key, spec: &LimitSpec, charge: Usage, at: Stamp) {
+        if matches!(spec.limit.fresh(), State::Bucket(_))
+            && let Some(mut lowest) = self.lowest_usage(key, at)
+            && let Some(stored) = self.stored_spec(key)
+        {
+            let usage = (self.whole_usage(key, spec, at), charge.units);
+            lowest.observe_late(charge.at, at, usage, |span| stored.limit.refill_in(span).unwrap_or(0));
+            self.store_lowest_usage(key, spec, lowest, Nanos::ZERO);
         }
     }
 
@@ -196,6 +236,17 @@ mod tests {
                 let replay = |(last, usage): (Stamp, u64), &(at, cost): &(Stamp, u64)| (at, usage.saturating_sub(at.since(last).0) + cost);
                 prop_assert_eq!(usage, charges.iter().chain(&[(now, 0)]).fold((Stamp(0), 0), replay).1);
             }
+        }
+    }
+
+    #[test]
+    fn a_delayed_charge_hides_no_refill() {
+        for charged_at in [5, 20] {
+            let mut lowest = LowestUsage::default();
+            lowest.observe(Stamp(10), (100, 100), |span| span.0);
+            lowest.observe_late(Stamp(charged_at), Stamp(200), (900, 1), |span| span.0);
+            lowest.observe(Stamp(201), (899, 0), |span| span.0);
+            assert_eq!(lowest.since(Stamp(10), 100, |span| span.0), 0, "{charged_at}");
         }
     }
 

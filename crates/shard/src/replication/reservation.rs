@@ -207,11 +207,16 @@ impl Shard {
             let limits =
                 [Some(&**spec), stored.as_deref(), current].into_iter().flatten().map(|spec| &spec.limit);
             let refill_in = |span| {
-                limits.clone().filter_map(|limit| limit.refill_in(span)).fold(0, u64::max).min(refilled)
+                let fastest = limits.clone().filter_map(|limit| limit.refill_in(span)).fold(0, u64::max);
+                if span <= at.since(charged_at) { fastest.min(refilled) } else { fastest }
             };
             lowest.observe(at, (self.whole_usage(key, spec, at), 0), refill_in);
             // Observations under a changed limit may have missed some of the refill.
-            let has_changed = limits.clone().any(|limit| !limit.has_same_parameters(&spec.limit));
+            let has_changed = limits.clone().any(|limit| !limit.has_same_parameters(&spec.limit))
+                || self
+                    .table
+                    .get(key)
+                    .is_some_and(|counter| self.limits.get(counter.limit).carried > charged_at);
             lowest.since(charged_at, ask.min, refill_in).min(if has_changed { unobserved } else { u64::MAX })
         });
         let lowest = observed.max(ask.min.saturating_sub(refilled));

@@ -319,7 +319,9 @@ fn a_separator_that_only_some_servers_see_gives_a_captured_part_no_new_counter()
 }
 
 #[test]
-fn a_query_makes_no_captured_part_ambiguous() {
+fn a_query_or_final_dots_make_no_captured_part_ambiguous() {
+    let files = one("when: { path: { regex: '^/files/(?<name>.+)$' } }, per: [name]");
+    assert_eq!(keys(&files, &[("path", "/files/a/x/..")]), keys(&files, &[("path", "/files/a/")]));
     let book = one("when: { path: { regex: '^/users/(?<id>[^/]+)' } }, per: [id]");
     assert_eq!(keys(&book, &[("path", "/x/../users/ann?q=1")]), keys(&book, &[("path", "/users/ann")]));
 }
