@@ -4,7 +4,7 @@
 //! The bucket is observed at each reservation, settlement and refund, and at each charge from another region. In between it is assumed only to refill, which can only
 //! reduce a credit. The observations are stored as a sliding log beside the bucket, whose entries are the rises from one to the next.
 
-use leasehold_limit::{Algorithm, LogState, Operation, State};
+use leasehold_limit::{Algorithm, Limit, LogState, Operation, State};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
 use super::dated_credit::Usage;
@@ -102,6 +102,11 @@ impl LowestUsage {
     }
 }
 
+/// What a bucket refills in this time, to the nearest token. A usage less a refill is then off by less than one.
+pub(super) fn rounded_refill(limit: &Limit, span: Nanos) -> u64 {
+    limit.refill_in(Nanos(span.0.saturating_mul(2))).unwrap_or(0).div_ceil(2)
+}
+
 impl LimitSpec {
     /// Whether it is the limit of a log of a bucket's lowest usage, whose entries are no charges.
     #[must_use]
@@ -121,10 +126,10 @@ impl Shard {
         Some(LowestUsage::from_log(&log))
     }
 
-    /// A bucket's whole tokens of usage, without those that are leased and may come back.
-    pub(super) fn whole_usage(&self, key: Key, spec: &LimitSpec, at: Stamp) -> u64 {
+    /// A bucket's rounded usage, without the tokens that are leased and may come back.
+    pub(super) fn unleased_usage(&self, key: Key, spec: &LimitSpec, at: Stamp) -> u64 {
         let (limit, state) = self.read_counter(key, spec, at);
-        let usage = limit.refill_in(limit.fresh_at(&state).since(at)).unwrap_or(0);
+        let usage = rounded_refill(limit, limit.fresh_at(&state).since(at));
         usage.saturating_sub(self.ledger.outstanding(key, at).units())
     }
 
@@ -149,8 +154,8 @@ impl Shard {
                     (decision.granted < spec.limit.usage_after(decision)).then(LowestUsage::default)
                 })
             {
-                let usage = (self.whole_usage(demand.key, spec, acquired.at), decision.granted);
-                lowest.observe(acquired.at, usage, |span| stored.limit.refill_in(span).unwrap_or(0));
+                let usage = (self.unleased_usage(demand.key, spec, acquired.at), decision.granted);
+                lowest.observe(acquired.at, usage, |span| rounded_refill(&stored.limit, span));
                 self.store_lowest_usage(demand.key, spec, lowest, decision.reset_after.min(ttl));
             }
         }
@@ -162,8 +167,8 @@ impl Shard {
             && let Some(mut lowest) = self.lowest_usage(key, at)
             && let Some(stored) = self.stored_spec(key)
         {
-            let usage = (self.whole_usage(key, spec, at), charge.units);
-            lowest.observe_late(charge.at, at, usage, |span| stored.limit.refill_in(span).unwrap_or(0));
+            let usage = (self.unleased_usage(key, spec, at), charge.units);
+            lowest.observe_late(charge.at, at, usage, |span| rounded_refill(&stored.limit, span));
             self.store_lowest_usage(key, spec, lowest, Nanos::ZERO);
         }
     }
@@ -183,8 +188,8 @@ impl Shard {
             && let Some(mut lowest) = self.lowest_usage(key, at)
             && let Some(stored) = self.stored_spec(key)
         {
-            let before = self.whole_usage(key, spec, at).saturating_add(units);
-            lowest.observe(at, (before, 0), |span| stored.limit.refill_in(span).unwrap_or(0));
+            let before = self.unleased_usage(key, spec, at).saturating_add(units);
+            lowest.observe(at, (before, 0), |span| rounded_refill(&stored.limit, span));
             lowest.credit(units, reserved_at.unwrap_or(at));
             self.store_lowest_usage(key, spec, lowest, Nanos::ZERO);
         }

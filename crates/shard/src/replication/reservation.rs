@@ -16,6 +16,7 @@ use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
 use super::dated_credit::Usage;
 use super::event::{Change, Charge};
+use super::lowest_usage::rounded_refill;
 use crate::{Demand, LimitSpec, Refund, RefundItem, Shard};
 
 /// The lowest bits of a key's high half, which a hold shares with its counter.
@@ -202,25 +203,22 @@ impl Shard {
         let since_change = change.and_then(|(current, _)| current.limit.refill_in(at.since(changed_at)));
         let refilled = refilled.saturating_add(since_change.unwrap_or(0));
         // `ask.max` is the bucket's usage right after the reservation, and `ask.min` the estimate.
-        let unobserved = ask.max.saturating_sub(refilled);
+        let [own, unobserved] = [ask.min, ask.max.max(ask.min)].map(|usage| usage.saturating_sub(refilled));
+        let limits =
+            [Some(&**spec), stored.as_deref(), current].into_iter().flatten().map(|spec| &spec.limit);
+        let has_changed = limits.clone().any(|limit| !limit.has_same_parameters(&spec.limit))
+            || self.table.get(key).is_some_and(|counter| self.limits.get(counter.limit).carried > charged_at);
         let observed = self.lowest_usage(key, at).map_or(unobserved, |mut lowest| {
-            let limits =
-                [Some(&**spec), stored.as_deref(), current].into_iter().flatten().map(|spec| &spec.limit);
             let refill_in = |span| {
-                let fastest = limits.clone().filter_map(|limit| limit.refill_in(span)).fold(0, u64::max);
-                if span <= at.since(charged_at) { fastest.min(refilled) } else { fastest }
+                let fastest = limits.clone().map(|limit| rounded_refill(limit, span)).fold(0, u64::max);
+                if has_changed && span <= at.since(charged_at) { fastest.min(refilled) } else { fastest }
             };
-            lowest.observe(at, (self.whole_usage(key, spec, at), 0), refill_in);
-            // Observations under a changed limit may have missed some of the refill.
-            let has_changed = limits.clone().any(|limit| !limit.has_same_parameters(&spec.limit))
-                || self
-                    .table
-                    .get(key)
-                    .is_some_and(|counter| self.limits.get(counter.limit).carried > charged_at);
-            lowest.since(charged_at, ask.min, refill_in).min(if has_changed { unobserved } else { u64::MAX })
+            lowest.observe(at, (self.unleased_usage(key, spec, at), 0), refill_in);
+            lowest.since(charged_at, ask.min, refill_in).max(own)
         });
-        let lowest = observed.max(ask.min.saturating_sub(refilled));
-        if lowest < unused {
+        // Observations under a changed limit may have missed some refill, or be clipped. They then only bound the credit.
+        let lowest = if has_changed { unobserved } else { observed };
+        if lowest.min(observed) < unused {
             // The refill that stands in for the rest must stay, even if the rate has been lowered.
             self.change_counter(key, spec, at, |limit, state, out| {
                 limit.charge_with_leases(state, at, 0, out.units())
@@ -233,7 +231,7 @@ impl Shard {
         let clipped = burst.map_or(0, |stored| {
             lowest.min(spec.limit.cap()).saturating_sub(stored.limit.cap().max(lowest - unused))
         });
-        let units = self.credit(key, spec, unused - clipped, at);
+        let units = self.credit(key, spec, observed.min(unused - clipped), at);
         self.observe_credit(key, spec, units, Some(charged_at), at);
         // The peers convert their copies too.
         let converted_to = change.map(|(current, _)| Arc::new(current.clone()));
