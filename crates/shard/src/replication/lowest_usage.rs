@@ -1,8 +1,9 @@
 //! Tracks a bucket's lowest usage since each of its recent reservations. That is the most that a settlement may credit: with
 //! less usage than that, the bucket would have been full, and its refill lost.
 //!
-//! The bucket is observed at each reservation, settlement and refund, and at each charge from another region. In between it is assumed only to refill, which can only
-//! reduce a credit. The observations are stored as a sliding log beside the bucket, whose entries are the rises from one to the next.
+//! The bucket is observed at each reservation, settlement and refund, and at each charge from another region. In between it is
+//! assumed to have had no charges, which can only reduce a credit. The observations are stored as a sliding log beside the
+//! bucket, whose entries are the rises from one to the next.
 
 use leasehold_limit::{Algorithm, Limit, LogState, Operation, State};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
