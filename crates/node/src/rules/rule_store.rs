@@ -154,7 +154,7 @@ pub(super) async fn rewrite_domain_text(
     }
     let mut lost_to = None;
     while Instant::now() < deadline {
-        let control = control_state(cluster)?;
+        let (began, control) = (Instant::now(), control_state(cluster)?);
         let (current, old) =
             (control.rules_version(), control.rules().get(domain).map(|rules| Arc::clone(&rules.text)));
         if let Some(expected) = expected.filter(|&expected| expected > current) {
@@ -166,6 +166,7 @@ pub(super) async fn rewrite_domain_text(
         if lost_to.is_some_and(|winner| winner <= current) {
             let new = edited.clone()?;
             if control.feature_level() >= FeatureLevels::QUOTAS
+                && !cluster.leads_control_group()
                 && let Some(version) = forward(cluster, (domain, actor), old.clone(), new).await
             {
                 await_version(rules, version).await;
@@ -184,11 +185,23 @@ pub(super) async fn rewrite_domain_text(
             Err(AdminError::Conflict { current, .. }) if expected.is_none() => {
                 lost_to.get_or_insert(current);
                 await_version(rules, current).await;
+                if cluster.leads_control_group() {
+                    await_next_change(cluster, current, began.elapsed()).await;
+                }
             }
             result => return edited.and(result),
         }
     }
     Err(too_many_changes())
+}
+
+/// The winner of a race may have proposed its next change already, so that an immediate retry would lose again. The leader
+/// learns first when that one commits, and then wins.
+async fn await_next_change(cluster: &Cluster, current: RulesVersion, within: Duration) {
+    let mut phase = cluster.phase();
+    let changed =
+        phase.wait_for(|phase| matches!(phase, Phase::Member(control) if control.rules_version() > current));
+    drop(timeout(within, changed).await);
 }
 
 pub(super) fn too_many_changes() -> AdminError {
