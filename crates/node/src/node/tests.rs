@@ -201,22 +201,3 @@ async fn every_decision_in_process_is_taken() {
     }
     assert_eq!(allowed.load(Relaxed), 3 * users.len() * rounds);
 }
-
-#[tokio::test]
-async fn concurrent_overrides_share_changes_of_a_standalone_nodes_rules() {
-    let (node, _rules) =
-        edges::start_standalone("{domain: d, limits: [{name: a, per: [user], limit: 1/s}]}").await;
-    let set = async |user: u64| {
-        let request = leasehold_wire::proto::leasehold::v1::SetOverrideRequest {
-            domain: "d".into(),
-            rule: "a".into(),
-            attributes: [("user".into(), user.to_string())].into(),
-            limit: "9/s".into(),
-            ..Default::default()
-        };
-        node.rule_store.set_override(request, "test").await.expect("stored")
-    };
-    let versions = futures_util::future::join_all((0..32).map(set)).await;
-    assert!(versions.iter().all(|version| version.0 < 10), "{versions:?}");
-    assert_eq!(node.rule_store.overrides("d").await.expect("listed").len(), 32);
-}

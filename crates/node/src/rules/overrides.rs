@@ -216,10 +216,37 @@ fn invalid((field, message): (&str, String)) -> AdminError {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+    use futures_util::future::join_all;
     use leasehold_limit::KeySecret;
     use leasehold_limit::rules::parse;
 
     use super::*;
+    use crate::rules::{FileRules, Source};
+
+    #[tokio::test]
+    async fn overrides_that_wait_share_one_change_of_a_standalone_nodes_rules() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("rules.yaml");
+        std::fs::write(&path, "{ domain: d, limits: [{ name: a, per: [user], limit: 1/s }] }").unwrap();
+        let metrics = Arc::new(crate::metrics::Metrics::new());
+        let files = FileRules::load(Source::File(path), KeySecret::new([0; 16]), metrics, None).unwrap();
+        let store = RuleStore::Files(Arc::new(files));
+        let request = |user: u64| SetOverrideRequest {
+            domain: "d".into(),
+            rule: "a".into(),
+            attributes: [("user".into(), user.to_string())].into(),
+            limit: "9/s".into(),
+            ..Default::default()
+        };
+        let mut calls: Vec<_> = (0..32).map(|user| Box::pin(store.set_override(request(user), "test"))).collect();
+
+        let start_all = async { Ok(calls.iter_mut().all(|call| call.now_or_never().is_none())) };
+        assert!(store.override_queue().in_turn(start_all).await.unwrap());
+
+        assert!(join_all(calls).await.into_iter().all(|version| version.unwrap() == RulesVersion(2)));
+        assert_eq!(store.overrides("d").await.unwrap().len(), 32);
+    }
 
     #[test]
     fn a_removal_that_is_made_again_leaves_the_override_beneath() {
