@@ -61,7 +61,12 @@ pub(crate) fn read_startup_inputs(
         let message = "--follow-rules needs it; name a rule file or folder".to_owned();
         return Err(StartError::Setting { field: "rules", message });
     }
-    let initial_rules = match config.rules.as_ref().map(|_| ConfiguredRules::read(&source, &secret)) {
+    let read = |source| ConfiguredRules::read(&source, &secret);
+    let read_initial = |_| match options.follow_rules {
+        true => read(source.clone()),
+        false => Ok(source.clone().load_or_skip_subfolders(read)?.0),
+    };
+    let initial_rules = match config.rules.as_ref().map(read_initial) {
         Some(Err(error)) if options.follow_rules || rule_cache.exists() => {
             let error = StartError::from(error);
             tracing::warn!(%error, "starting with the cluster's rules; run `leasehold rules lint` on the files");

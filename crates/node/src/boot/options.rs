@@ -24,8 +24,8 @@ pub enum RuleSource {
     /// The file or folder that the configuration names.
     #[default]
     Files,
-    /// The same, but a folder includes its subfolders and may be empty. Without `follow_rules`, subfolders that only break the
-    /// rules above them, such as with old copies, are ignored.
+    /// The same, but a folder includes its subfolders and may be empty. If only they are invalid, the node logs an error and starts
+    /// without them, unless its cluster follows the files.
     Tree,
     /// [`Node::replace_rules`](crate::Node::replace_rules). Until then, checks fail.
     Pushed,
@@ -36,10 +36,7 @@ impl StartOptions {
     pub(crate) fn source(&self, config: &Config) -> Source {
         match (self.rule_source, Source::path_or_built_in(config.rules.as_deref())) {
             (RuleSource::Pushed, _) => Source::Pushed,
-            (RuleSource::Tree, Source::Folder(folder)) if self.follow_rules => {
-                Source::RecursiveFolder(folder)
-            }
-            (RuleSource::Tree, Source::Folder(folder)) => Source::tree_or_top_folder(folder),
+            (RuleSource::Tree, Source::Folder(folder)) => Source::RecursiveFolder(folder),
             (_, source) => source,
         }
     }

@@ -139,6 +139,22 @@ impl FileRules {
         default_domain: Option<String>,
         data: Option<&Path>,
     ) -> Result<Self, LoadError> {
+        let (rules, skipped) = source.load_or_skip_subfolders(|source| {
+            Self::open(source, secret.clone(), Arc::clone(&metrics), default_domain.clone(), data)
+        })?;
+        if let Some(error) = skipped {
+            rules.refuse(error);
+        }
+        Ok(rules)
+    }
+
+    fn open(
+        source: Source,
+        secret: KeySecret,
+        metrics: Arc<Metrics>,
+        default_domain: Option<String>,
+        data: Option<&Path>,
+    ) -> Result<Self, LoadError> {
         let versions = data.map_or(Ok(Versions::InMemory), Versions::stored_in).map_err(LoadError::Read)?;
         let files = source.read().map_err(LoadError::Read)?;
         let in_force = RulesInForce::without_rules(source.to_string(), secret, metrics, default_domain);

@@ -5,41 +5,34 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{FILE_BYTES_MAX, RuleBook};
-use leasehold_model::RulesVersion;
+use leasehold_limit::rules::FILE_BYTES_MAX;
 
-use super::parse_domains;
-use super::source::{FILES_MAX, RuleFile, Source};
+use super::LoadError;
+use super::source::{FILES_MAX, Source};
 use crate::files::read_text;
 
 /// Levels of subfolders. More are probably a loop of links, and are refused.
 const DEPTH_MAX: usize = 16;
 
 impl Source {
-    /// A folder with its subfolders, unless they make its rules invalid and have no domain of their own. Commit 5b55da0 read no
-    /// subfolders, so its users may keep old copies or other YAML there. Blocks on the disk.
-    pub(crate) fn tree_or_top_folder(folder: PathBuf) -> Self {
-        let (top, tree) = (Self::Folder(folder.clone()), Self::RecursiveFolder(folder));
-        let (Ok(top_files), Ok(files)) = (top.read(), tree.read()) else { return tree };
-        let Some(top_book) = (files != top_files).then(|| valid_book(&top_files)).flatten() else {
-            return tree;
+    /// Calls `load` for this source, or without its subfolders if only they make it fail, and then also returns their error.
+    /// Commit 5b55da0 read no subfolders, so its users may keep anything there.
+    pub(crate) fn load_or_skip_subfolders<T>(
+        self,
+        load: impl Fn(Self) -> Result<T, LoadError>,
+    ) -> Result<(T, Option<LoadError>), LoadError> {
+        let Self::RecursiveFolder(folder) = self.clone() else { return Ok((load(self)?, None)) };
+        let error = match load(self) {
+            Ok(loaded) => return Ok((loaded, None)),
+            Err(error) => error,
         };
-        let adds_no_domain = |file: &RuleFile| match valid_book(std::slice::from_ref(file)) {
-            Some(book) => book.domains.keys().all(|domain| top_book.domains.contains_key(domain)),
-            None => !looks_like_rules(&file.text),
-        };
-        if valid_book(&files).is_some() || !files.iter().all(adds_no_domain) {
-            return tree;
-        }
-        tracing::warn!(folder = %top, "subfolders are ignored until the next start; see `leasehold rules lint --recursive`");
-        top
+        let Ok(loaded) = load(Self::Folder(folder.clone())) else { return Err(error) };
+        tracing::error!(
+            folder = %folder.display(),
+            "rules in subfolders are not enforced; fix what `leasehold rules lint --recursive` reports, then restart"
+        );
+        Ok((loaded, Some(error)))
     }
-}
-
-fn valid_book(files: &[RuleFile]) -> Option<RuleBook> {
-    let texts = files.iter().map(|file| (file.path.display().to_string(), &*file.text));
-    RuleBook::new(RulesVersion(1), parse_domains(texts, &KeySecret::new([0; 16])).ok()?).ok()
 }
 
 /// The rule files, sorted. There may be none.
@@ -84,27 +77,41 @@ fn looks_like_rules(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use leasehold_limit::KeySecret;
+
     use super::*;
+    use crate::metrics::Metrics;
+    use crate::rules::FileRules;
 
     #[test]
-    fn subfolders_are_ignored_only_if_they_break_the_rules_and_add_none() {
+    fn invalid_subfolders_are_reported_and_do_not_stop_the_start() {
         let [own, other] = ["a", "b"].map(|domain| format!("{{ domain: {domain}, descriptors: [] }}"));
-        for (nested, is_ignored) in [
-            (&[&*own][..], true),
-            (&["host: mydomain.example", &own], true),
-            (&[&other], false),
-            (&[&own, &other], false),
-            (&["{ domain: b, descriptors: [ }"], false),
-            (&[], false),
+        let (own, other, invalid) = (own.as_bytes(), other.as_bytes(), &b"{ domain: b, descriptors: [ }"[..]);
+        for (top, nested, domains_and_errors) in [
+            (own, &[other][..], Some((2, false))),
+            (own, &[own], Some((1, true))),
+            (own, &[own, other], Some((1, true))),
+            (own, &[b"host: mydomain.example"], Some((1, true))),
+            (own, &[invalid], Some((1, true))),
+            (own, &[b"\xff"], Some((1, true))),
+            (invalid, &[other], None),
         ] {
             let folder = tempfile::tempdir().unwrap();
-            std::fs::write(folder.path().join("a.yaml"), &own).unwrap();
+            std::fs::write(folder.path().join("a.yaml"), top).unwrap();
             std::fs::create_dir(folder.path().join("old")).unwrap();
             for (nth, text) in nested.iter().enumerate() {
                 std::fs::write(folder.path().join(format!("old/{nth}.yaml")), text).unwrap();
             }
-            let source = Source::tree_or_top_folder(folder.path().into());
-            assert_eq!(matches!(source, Source::Folder(_)), is_ignored, "{nested:?}");
+            let source = Source::RecursiveFolder(folder.path().into());
+            let rules = FileRules::load(source, KeySecret::new([0; 16]), Arc::new(Metrics::new()), None);
+            let status = rules.ok().map(|rules| {
+                rules.reload();
+                rules.in_force().status()
+            });
+            let seen = status.map(|status| (status.domains.len(), !status.errors.is_empty()));
+            assert_eq!(seen, domains_and_errors, "{nested:?}");
         }
     }
 }
