@@ -89,4 +89,11 @@ async fn json_and_healthcheck_answer_as_in_ratelimit() {
     for wrong in [json!({ "domain": "api" }), json!({ "domian": "api" }), json!({ "hitsAddend": -1 })] {
         assert_eq!(http.post("/json", &wrong).await.status, 400, "{wrong}");
     }
+    for (id, hits, status) in
+        [("2", 1.0, 200), ("3", 2.0, 429), ("4", 1.5, 400), ("5", -1.0, 400), ("6", 1e10, 400)]
+    {
+        let descriptors = json!([{ "entries": [{ "key": "id", "value": id }] }]);
+        let body = json!({ "domain": "api", "hitsAddend": hits, "descriptors": descriptors });
+        assert_eq!(http.post("/json", &body).await.status, status, "{hits}");
+    }
 }

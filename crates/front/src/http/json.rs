@@ -17,7 +17,7 @@ pub(super) enum Json<'a> {
     Bool(bool),
     Unsigned(u64),
     Negative(i64),
-    Fraction,
+    Fraction(f64),
     TooLarge,
     Text(Cow<'a, str>),
     List(Vec<Json<'a>>),
@@ -45,7 +45,7 @@ impl<'a> Json<'a> {
             Self::Bool(_) => "a boolean",
             Self::Unsigned(_) => "a number",
             Self::Negative(_) => "a negative number",
-            Self::Fraction => "a number with a fraction or exponent",
+            Self::Fraction(_) => "a number with a fraction or exponent",
             Self::TooLarge => "a number beyond 64 bits",
             Self::Text(_) => "a string",
             Self::List(_) => "a list",
@@ -78,7 +78,7 @@ impl<'a> Json<'a> {
             Self::Bool(flag) => Ok(flag.to_string().into()),
             Self::Unsigned(number) => Ok(number.to_string().into()),
             Self::Negative(number) => Ok(number.to_string().into()),
-            Self::Null | Self::Fraction | Self::TooLarge | Self::List(_) | Self::Object(_) => {
+            Self::Null | Self::Fraction(_) | Self::TooLarge | Self::List(_) | Self::Object(_) => {
                 Err(at.wrong_value_error("a string, an integer or a boolean", self.kind()))
             }
         }
@@ -238,7 +238,7 @@ impl<'de> Visitor<'de> for AnyVisitor {
         const BEYOND: f64 = 18_446_744_073_709_551_616.0;
         Ok(match number {
             n if n >= BEYOND || n <= -BEYOND / 2.0 => Json::TooLarge,
-            _ => Json::Fraction,
+            _ => Json::Fraction(number),
         })
     }
 

@@ -113,8 +113,11 @@ fn text(json: Option<Json<'_>>, at: &Path<'_>) -> Result<String, CheckError> {
 /// Proto3 JSON takes numbers in quotes too.
 fn number<T: std::str::FromStr>(json: Option<Json<'_>>, at: &Path<'_>) -> Result<Option<T>, CheckError> {
     let wanted = || format!("an unsigned integer of {} bits", 8 * size_of::<T>());
-    json.map(|json| json.scalar(at)?.parse().map_err(|_| at.wrong_value_error(&wanted(), "out of range")))
-        .transpose()
+    let Some(json) = json else { return Ok(None) };
+    // Protobuf's JSON takes `2.0` and `1e3` for integers.
+    let text = if let Json::Fraction(number) = json { number.to_string().into() } else { json.scalar(at)? };
+    let found = if text.contains('.') { "not a whole number" } else { "out of range" };
+    text.parse().map(Some).map_err(|_| at.wrong_value_error(&wanted(), found))
 }
 
 fn list<T>(

@@ -239,7 +239,8 @@ mod tests {
             limit: "9/s".into(),
             ..Default::default()
         };
-        let mut calls: Vec<_> = (0..32).map(|user| Box::pin(store.set_override(request(user), "test"))).collect();
+        let mut calls: Vec<_> =
+            (0..32).map(|user| Box::pin(store.set_override(request(user), "test"))).collect();
 
         let start_all = async { Ok(calls.iter_mut().all(|call| call.now_or_never().is_none())) };
         assert!(store.override_queue().in_turn(start_all).await.unwrap());
