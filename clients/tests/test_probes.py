@@ -68,6 +68,9 @@ def test_only_probes_reach_an_address_until_it_is_ready(
     time.sleep(PAUSE_SECONDS)
     for client in clients:
         assert client.call("burst", calls=2) == [200] * 2
+    for _ in polling("every client has probed"):
+        if probes(relay) >= len(clients):
+            break
     time.sleep(0.5)
     assert [client.call()["remaining"] for client in clients] == [[0]] * len(clients)
     assert (real_calls(relay), probes(relay)) == ([], len(clients))

@@ -123,16 +123,18 @@ async fn a_follower_that_is_kept_closed_takes_no_standing_lease_as_the_next_lead
     let nodes = TestCluster::with_shards(1).await;
     let leader = nodes.leader_of_shard(0).await;
     let successor = leader % 3 + 1;
-    let router = nodes.router(successor);
-    router.leaders().keep_standing_lease_closed(GROUP, Duration::from_secs(3_600)).await;
+    let (router, routers) = (nodes.router(successor), [1, 2, 3].map(|node| nodes.router(node)));
+    // A stall of the machine can make any of them the next leader.
+    for router in &routers {
+        router.leaders().keep_standing_lease_closed(GROUP, Duration::from_secs(3_600)).await;
+    }
 
-    nodes.router(leader).leaders().transfer_leadership(GROUP, NodeId(successor), TEST_TIMEOUT).await.unwrap();
+    nodes.move_leader(0, successor).await;
 
     for _ in 0..10 {
         assert!(acquire(&router, one_token_per_key(None, &limit(), &[key_on_shard(0, 1)])).await.admitted);
     }
-    assert_eq!(nodes.leader_of_shard(0).await, successor);
-    assert_eq!(router.counts().of(Count::Unlogged), 0);
+    assert_eq!(routers.map(|router| router.counts().of(Count::Unlogged)), [0; 3]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -150,14 +150,18 @@ impl Cluster {
         found
     }
 
-    /// Proposes until some leader answers; an unknown outcome counts as not answered, so the entry may be there twice.
+    /// Proposes until some leader answers or has applied the entry, and returns its position, from 1.
     pub(super) async fn propose(&self, group: GroupId, entry: &str) -> usize {
-        let deadline = Instant::now() + TIMEOUT;
+        let (deadline, mut applied_before) = (Instant::now() + TIMEOUT, None);
         loop {
             let leader = self.leader(group).await;
             let entry = Bytes::copy_from_slice(entry.as_bytes());
-            let within = Instant::now() + Duration::from_secs(2);
-            match self.runner(leader).propose(group, entry, within).await {
+            let applied = self.applied_entries(leader, group);
+            let first = *applied_before.get_or_insert(applied.len());
+            if let Some(index) = (first..applied.len()).find(|&index| applied[index] == entry) {
+                return index + 1;
+            }
+            match self.runner(leader).propose(group, entry, deadline).await {
                 Ok(answer) => return *answer.downcast().expect("the number of entries"),
                 Err(error) => assert!(Instant::now() < deadline, "{error}"),
             }

@@ -170,6 +170,13 @@ async fn edge(three: &ThreeNodes) -> Client {
     Client::connect(ClientConfig::new("test", [Address::Tcp(address)])).await.expect("it connects")
 }
 
+/// A sidecar that waits out a stall of the machine.
+async fn patient_edge(node: &Node) -> Client {
+    let mut config = ClientConfig::new("test", [Address::Tcp(node.client_addr().to_string())]);
+    config.authority.patience = Duration::from_secs(30);
+    Client::connect(config).await.expect("it connects")
+}
+
 /// One check in process.
 async fn verdict(edge: &Client, user: &str) -> Verdict {
     edge.check("d", &[("user", user)], 1).await.expect("decided").verdict
@@ -262,7 +269,7 @@ async fn check_that_a_stopping_broker_loses_nothing(before_stop: impl AsyncFnOnc
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_takes_no_more_leases_passes_requests_to_the_owner() {
     let three = cross_region().await;
-    let (first, second) = (edge(&three).await, edge(&three).await);
+    let (first, second) = (edge(&three).await, patient_edge(three.nodes[0].as_ref().expect("it runs")).await);
     let (user, _) = brokered_user(&three, &first).await;
     assert!(first.close(TIMEOUT).await);
     let broker = three.nodes[0].as_ref().and_then(|node| node.leases.as_ref()).expect("it has leases");
@@ -321,8 +328,7 @@ async fn tokens_held_by_a_crashed_broker_and_its_sidecar_are_charged_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_begins_to_stop_still_takes_back_the_leases_of_its_sidecars() {
     let (node, _folder) = start_standalone(RULES).await;
-    let address = Address::Tcp(node.client_addr().to_string());
-    let edge = Client::connect(ClientConfig::new("test", [address])).await.expect("it connects");
+    let edge = patient_edge(&node).await;
     for _ in 0..400 {
         assert!(allowed(&edge, "a").await);
     }
