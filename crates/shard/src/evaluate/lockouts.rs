@@ -22,14 +22,8 @@ impl Evaluator<'_> {
         let locked_key = self.shard.locked_key(demand);
         let locked_for = self.shard.locked_for(locked_key, block_for, self.at);
         if operation == Operation::Refund {
-            // It succeeds, but its tokens cannot be used before a lockout ends.
-            let refund @ Decision { allowed, granted, retry_after, .. } = self.perform(i, demand, operation);
-            return locked_for.map_or(refund, |left| Decision {
-                allowed,
-                granted,
-                retry_after,
-                ..locked(refund, left)
-            });
+            let refund = self.perform(i, demand, operation);
+            return locked_for.map_or(refund, |left| with_lockout_times(refund, left));
         }
         if let Some(left) = locked_for {
             // An uncharged demand still gets the retry time of its own cost.
@@ -64,8 +58,10 @@ impl Evaluator<'_> {
         }
         self.lockouts.push(LockingRefusal { counter: demand.key, locked_key, limit_index, shortfall });
         // A refusal that a takeover's charge may have caused is excused: it starts no lockout.
-        if decision.allowed || self.shard.is_refusal_excused(locked_key, spec, self.at) {
+        if self.shard.is_refusal_excused(locked_key, spec, self.at) {
             decision
+        } else if decision.allowed {
+            with_lockout_times(decision, block_for)
         } else {
             locked(decision, block_for)
         }
@@ -78,4 +74,10 @@ impl Evaluator<'_> {
         let usage = limit.perform(Operation::Inspect, self.owned_state(i), at, TokenRequest::PEEK, out);
         limit.held(usage.remaining).saturating_sub(limit.cap())
     }
+}
+
+/// A demand that succeeds, but after which no token can be used for `left`.
+fn with_lockout_times(decision: Decision, left: Nanos) -> Decision {
+    let Decision { allowed, granted, retry_after, .. } = decision;
+    Decision { allowed, granted, retry_after, ..locked(decision, left) }
 }

@@ -41,6 +41,17 @@ fn only_the_refusal_that_starts_a_lockout_needs_a_log_entry() {
 }
 
 #[test]
+fn a_report_of_the_last_token_passes_and_states_the_lockout_that_it_starts() {
+    let report = LimitSpec { limit: locking(900).limit.with_operation(Operation::Report), ..locking(900) };
+    let mut bench = Bench::new([locking(900), report]);
+    bench.shard = Shard::standalone(bench.bounds);
+    let reported = bench.acquire(secs(0), [under(1, take(1, 2))]).decisions[0];
+    assert_eq!((reported.allowed, reported.retry_after), (true, None));
+    assert_eq!([reported.reset_after, reported.next_unit_after], [secs(900); 2]);
+    assert_eq!(retry_after(&mut bench, 0, 1), Some(RetryAfter::In(secs(900))));
+}
+
+#[test]
 fn peeks_impossible_costs_and_refusals_by_other_limits_start_no_lockout() {
     let mut bench = Bench::new([locking(900), spec(Algorithm::SlidingLog, 0)]);
     assert!(!bench.acquire(secs(0), [take(1, 1), under(1, take(2, 1))]).admitted);
