@@ -17,6 +17,7 @@ use leasehold_wire::Message as _;
 use leasehold_wire::proto::leasehold::peer::v1::{RulesEditReply, RulesEditRequest};
 
 use super::RuleStore;
+use super::overrides::majority_time_ms;
 use super::rule_store::{rewrite_domain_text, run_blocking, too_many_changes};
 use crate::authority::NodeAuthority;
 use crate::core::Core;
@@ -33,7 +34,7 @@ pub(super) async fn forward(
     new: String,
 ) -> Option<RulesVersion> {
     let edit = run_blocking(move || difference(old.as_deref().unwrap_or_default(), &new)).await.ok()?;
-    let deadline_ms = now_ms(cluster)? + EDIT_TIMEOUT_MS;
+    let deadline_ms = majority_time_ms(cluster)? + EDIT_TIMEOUT_MS;
     let request = RulesEditRequest { domain: domain.into(), actor: actor.into(), deadline_ms, ..edit };
     let reply = cluster.forward_rules_edit(request.encode_to_vec().into(), REPLY_TIMEOUT).await?;
     RulesEditReply::decode(reply).ok()?.version.map(RulesVersion)
@@ -60,16 +61,12 @@ async fn make_as_leader(store: RuleStore, edit: RulesEditRequest) -> Option<Rule
     let (domain, actor) = (edit.domain.clone(), edit.actor.clone());
     let (in_force, clocks) = (Arc::clone(rules.in_force()), cluster.clone());
     let rewrite = move |text: Option<&str>| {
-        if now_ms(&clocks).is_none_or(|now_ms| now_ms > edit.deadline_ms) {
+        if majority_time_ms(&clocks).is_none_or(|now_ms| now_ms > edit.deadline_ms) {
             return Err(too_many_changes());
         }
         apply(&edit, text, in_force.require_domain(&edit.domain).ok().as_ref())
     };
     rewrite_domain_text(&rules, &cluster, &domain, None, &actor, Arc::new(rewrite)).await.ok()
-}
-
-fn now_ms(cluster: &Cluster) -> Option<u64> {
-    Some(cluster.majority_wall_time()?.0 / 1_000_000)
 }
 
 /// The edit that turns one text of a domain into another. Overrides keep their order, and new ones come last.

@@ -49,11 +49,11 @@ impl OverrideQueue {
             stored_in: OnceLock::new(),
         });
         self.push(&own);
-        let turn = timeout(REWRITE_TIMEOUT, self.turn.lock()).await;
+        let turn = self.take_turn().await;
         if let Some(version) = own.stored_in.get() {
             return Ok(*version);
         }
-        let _turn = turn.map_err(|_| too_many_changes())?;
+        let _turn = turn?;
         let companions = self.companions_of(&own, domain);
         match store([&own].into_iter().chain(&companions).map(|one| one.new.clone()).collect()).await {
             Ok(version) => {
@@ -73,8 +73,12 @@ impl OverrideQueue {
         &self,
         change: impl Future<Output = Result<T, AdminError>>,
     ) -> Result<T, AdminError> {
-        let _turn = timeout(REWRITE_TIMEOUT, self.turn.lock()).await.map_err(|_| too_many_changes())?;
+        let _turn = self.take_turn().await?;
         change.await
+    }
+
+    async fn take_turn(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, AdminError> {
+        timeout(REWRITE_TIMEOUT, self.turn.lock()).await.map_err(|_| too_many_changes())
     }
 
     fn push(&self, queued: &Arc<Queued>) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_cluster::Cluster;
 use leasehold_control::FeatureLevels;
 use leasehold_front::AdminError;
 use leasehold_limit::rules::{Domain, RuleError, StoredOverride, StoredOverrides};
@@ -114,7 +115,7 @@ impl RuleStore {
     /// The Unix time by most nodes' clocks, so that one wrong clock ends no override. `None` until they have been read.
     fn agreed_time_ms(&self) -> Option<u64> {
         match self {
-            Self::Cluster { cluster, .. } => Some(cluster.majority_wall_time()?.0 / 1_000_000),
+            Self::Cluster { cluster, .. } => majority_time_ms(cluster),
             Self::Files(_) => Some(now_ms()),
         }
     }
@@ -201,6 +202,10 @@ fn removal(target: StoredOverride) -> Arc<Edit> {
 
 pub(super) fn now_ms() -> u64 {
     clock::wall().0 / 1_000_000
+}
+
+pub(super) fn majority_time_ms(cluster: &Cluster) -> Option<u64> {
+    Some(cluster.majority_wall_time()?.0 / 1_000_000)
 }
 
 fn invalid((field, message): (&str, String)) -> AdminError {

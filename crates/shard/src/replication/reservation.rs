@@ -184,13 +184,13 @@ impl Shard {
     /// [lowest usage](super::lowest_usage) since.
     fn release(
         &mut self,
-        &Demand { key, ask, .. }: &Demand,
+        demand: &Demand,
         (spec, current): (&Arc<LimitSpec>, Option<&LimitSpec>),
         unused: u64,
         charged_at: Stamp,
         at: Stamp,
     ) {
-        let stored = self.stored_spec(key);
+        let (key, stored) = (demand.key, self.stored_spec(demand.key));
         let change = current.and_then(|current| Some((current, self.store_change(key, current, at)?)));
         let changed_at = change.map_or(at, |(_, changed_at)| changed_at.max(charged_at));
         let refill = |spec: &LimitSpec| spec.limit.refill_in(changed_at.since(charged_at));
@@ -202,22 +202,8 @@ impl Shard {
         };
         let since_change = change.and_then(|(current, _)| current.limit.refill_in(at.since(changed_at)));
         let refilled = refilled.saturating_add(since_change.unwrap_or(0));
-        // `ask.max` is the bucket's usage right after the reservation, and `ask.min` the estimate.
-        let [own, unobserved] = [ask.min, ask.max.max(ask.min)].map(|usage| usage.saturating_sub(refilled));
-        let limits =
-            [Some(&**spec), stored.as_deref(), current].into_iter().flatten().map(|spec| &spec.limit);
-        let has_changed = limits.clone().any(|limit| !limit.has_same_parameters(&spec.limit))
-            || self.table.get(key).is_some_and(|counter| self.limits.get(counter.limit).carried > charged_at);
-        let observed = self.lowest_usage(key, at).map_or(unobserved, |mut lowest| {
-            let refill_in = |span| {
-                let fastest = limits.clone().map(|limit| rounded_refill(limit, span)).fold(0, u64::max);
-                if has_changed && span <= at.since(charged_at) { fastest.min(refilled) } else { fastest }
-            };
-            lowest.observe(at, (self.unleased_usage(key, spec, at), 0), refill_in);
-            lowest.since(charged_at, ask.min, refill_in).max(own)
-        });
-        // Observations under a changed limit may have missed some refill, or be clipped. They then only bound the credit.
-        let lowest = if has_changed { unobserved } else { observed };
+        let limits = [Some(&**spec), stored.as_deref(), current];
+        let (lowest, observed) = self.lowest_usage_since((demand, spec), limits, refilled, (charged_at, at));
         if lowest.min(observed) < unused {
             // The refill that stands in for the rest must stay, even if the rate has been lowered.
             self.change_counter(key, spec, at, |limit, state, out| {
@@ -241,6 +227,32 @@ impl Shard {
             at,
             Change::Credit { units, reserved_at: Some(charged_at), made_after: Nanos::ZERO },
         );
+    }
+
+    /// A bucket's lowest usage since a reservation, and the bound that its observations give. `limits` are those that it may
+    /// have had meanwhile, under which it has `refilled`.
+    fn lowest_usage_since(
+        &self,
+        (&Demand { key, ask, .. }, spec): (&Demand, &LimitSpec),
+        limits: [Option<&LimitSpec>; 3],
+        refilled: u64,
+        (charged_at, at): (Stamp, Stamp),
+    ) -> (u64, u64) {
+        // `ask.max` is the bucket's usage right after the reservation, and `ask.min` the estimate.
+        let [own, unobserved] = [ask.min, ask.max.max(ask.min)].map(|usage| usage.saturating_sub(refilled));
+        let limits = limits.into_iter().flatten().map(|spec| &spec.limit);
+        let has_changed = limits.clone().any(|limit| !limit.has_same_parameters(&spec.limit))
+            || self.table.get(key).is_some_and(|counter| self.limits.get(counter.limit).carried > charged_at);
+        let observed = self.lowest_usage(key, at).map_or(unobserved, |mut lowest| {
+            let refill_in = |span| {
+                let fastest = limits.clone().map(|limit| rounded_refill(limit, span)).fold(0, u64::max);
+                if has_changed && span <= at.since(charged_at) { fastest.min(refilled) } else { fastest }
+            };
+            lowest.observe(at, (self.unleased_usage(key, spec, at), 0), refill_in);
+            lowest.since(charged_at, ask.min, refill_in).max(own)
+        });
+        // Observations under a changed limit may have missed some refill, or be clipped. They then only bound the credit.
+        (if has_changed { unobserved } else { observed }, observed)
     }
 
     /// Converts a bucket that is stored under an earlier limit than `current`. Returns from when it has refilled under that one.
