@@ -46,6 +46,21 @@ async fn every_api_reports_and_refunds_the_same_counter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_check_can_use_the_tokens_that_its_own_call_refunds() {
+    let node = TestNode::start(RULES);
+    for (id, negative) in [("a", [true, false]), ("b", [false, true])] {
+        let body = check("api", &[("id", id)]);
+        assert_eq!(node.http().post("/v1/check", &body).await.status, 200);
+        let descriptors = negative.map(|is_negative| {
+            json!({ "entries": [{ "key": "id", "value": id }], "hitsAddend": 1, "isNegativeHits": is_negative })
+        });
+        let reply = node.http().post("/json", &json!({ "domain": "api", "descriptors": descriptors })).await;
+        assert_eq!(reply.status, 200, "{}", reply.text());
+        assert_eq!(node.http().post("/v1/check", &body).await.status, 429);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn integers_and_booleans_count_as_their_text() {
     let node = TestNode::start(RULES);
     for value in [json!(7), json!(-7), json!(u64::MAX), json!(true)] {

@@ -74,10 +74,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let planner = self.planner(&active, request, &options, timing);
         let mut plan = planner.plan()?;
         let down = self.keys_with_owner_down(&planner, &plan, timing.deadline);
-        if !down.is_empty() || !self.try_decide_locally(&mut plan, request, &options) {
+        let is_decided = down.is_empty() && self.try_decide_locally(&mut plan, request, &options);
+        if !is_decided || plan.should_repeat_checks() {
             return Ok(CheckProgress::Waiting(box_in_place(|| async move {
                 let planner = self.planner(&active, request, &options, timing);
                 let status = match planner.plan_on_local_copies(&plan).map(Box::new) {
+                    _ if is_decided => Ok(PlanStatus::Done),
                     None => self.decide_by_owners(&planner, &mut plan, &down, timing.deadline).await,
                     Some(to_preview) => {
                         box_in_place(|| {
