@@ -225,11 +225,14 @@ impl RuleAnswer {
     }
 
     /// A sort key that puts the most restrictive limit first: violated ones by longest wait, then by fewest tokens left, then
-    /// by the longest time until the next one.
+    /// by the longest time until the next one. A concurrency rule that has room and gave the request no slot comes last.
     #[must_use]
     pub fn rank(&self) -> impl Ord + Copy + use<> {
         let next_unit_after = self.decision().map_or(Nanos::ZERO, |decision| decision.next_unit_after);
-        (Reverse(self.retry_after()), self.remaining(), Reverse(next_unit_after))
+        let is_unused_slot =
+            self.decision().is_some_and(|decision| decision.allowed && decision.granted == 0)
+                && self.rule.is_concurrency();
+        (Reverse(self.retry_after()), is_unused_slot, self.remaining(), Reverse(next_unit_after))
     }
 }
 

@@ -10,6 +10,7 @@ limits:
   - { name: second, limit: 10/min }
   - { name: shadow, limit: 10/min, shadow: true }
   - { name: fails_closed, limit: 10/min, on_unavailable: deny }
+  - { name: slots, concurrency: 2 }
 ";
 
 fn allowed(remaining: u64) -> Outcome {
@@ -98,6 +99,15 @@ fn of_limits_that_are_used_up_the_last_to_recover_binds() {
     let used_up =
         |wait| Outcome::Decided(Decision { next_unit_after: Nanos(wait), ..Decision::NOT_EVALUATED });
     check(&[("first", used_up(5)), ("second", used_up(9))], None, Some("second"));
+}
+
+#[test]
+fn a_concurrency_rule_binds_only_if_it_refuses_or_gives_a_slot_or_is_alone() {
+    let peeked = Outcome::Decided(Decision { allowed: true, remaining: 2, ..Decision::NOT_EVALUATED });
+    check(&[("slots", peeked), ("first", allowed(9))], None, Some("first"));
+    check(&[("slots", peeked)], None, Some("slots"));
+    check(&[("first", allowed(9)), ("slots", allowed(1))], None, Some("slots"));
+    check(&[("first", allowed(9)), ("slots", refused(0, SOON))], Some(SOON), Some("slots"));
 }
 
 #[test]
