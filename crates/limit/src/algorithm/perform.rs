@@ -140,6 +140,9 @@ impl Limit {
         // Of an overdrawn counter it is only known that it had at least one unit.
         let is_overdrawn = self.operation() == Operation::Overdraw && remaining == 0;
         let remaining = if is_overdrawn { 1 } else { remaining.saturating_add(granted) };
+        // An idle shaper serves one request without queueing it.
+        let remaining =
+            if matches!(self.kind(), Kind::Shaper(_)) { remaining.min(self.cap()) } else { remaining };
         let reset_after = match self.kind() {
             Kind::Bucket(_) => Nanos(reset_after.0.saturating_sub(self.refill_time(granted).0)),
             Kind::Window(_) | Kind::Log(_) | Kind::SlidingCounter(_) if remaining >= self.whole_cap() => {

@@ -73,3 +73,11 @@ async fn under_a_ratelimit_file_a_dry_run_sees_the_key_limit_and_the_end_of_an_u
         assert!(user != "first" || predicted == checked, "{predicted:?}");
     }
 }
+
+#[tokio::test]
+async fn a_dry_run_shows_no_more_room_in_an_idle_shaper_than_its_queue() {
+    let engine = engine("{ domain: d, limits: [{ name: a, algorithm: shaper, limit: 1/hour, queue: 3 }] }");
+    let options = CheckOptions::default().in_step(Some(Step::Check));
+    let answer = engine.check_with(&request_with_cost(&[], 1), options).await.expect("decided");
+    assert_eq!(remaining_per_rule(&answer), [Some(3)]);
+}
