@@ -223,6 +223,9 @@ async fn change_cluster(
         Reply::Refused(Refusal::RulesConflict(current)) => {
             Err(AdminError::Conflict { expected: expected.unwrap_or(current), current })
         }
+        Reply::Refused(Refusal::TooMany(max)) => Err(AdminError::Refused(format!(
+            "a cluster holds at most {max} domains; remove one, or tell its rules apart by an attribute within another"
+        ))),
         reply @ (Reply::Done | Reply::Map(_) | Reply::Refused(_)) => Err(commands::reply_error(reply)),
     }
 }
