@@ -391,7 +391,7 @@ components:
         required: [attributes]
         properties:
           attributes: { $ref: "#/components/schemas/Attributes" }
-          cost: { type: integer, minimum: 0 }
+          cost: { type: integer, minimum: 0, description: Costs on one counter add up. }
     Usage:
       description: The fields of a check, and optionally one rule.
       type: object
