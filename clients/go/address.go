@@ -14,6 +14,9 @@ import (
 	"strings"
 )
 
+// Each address of a NAT64 translator stands for an IPv4 client.
+var nat64 = netip.MustParsePrefix("64:ff9b::/32")
+
 type addressResolver struct {
 	networks   []netip.Prefix
 	trustsUnix bool
@@ -69,7 +72,7 @@ func (a *addressResolver) resolve(r *http.Request) string {
 	switch {
 	case !client.IsValid():
 		return "unknown"
-	case client.Is6() && a.ipv6Prefix < 128:
+	case client.Is6() && a.ipv6Prefix < 128 && !nat64.Contains(client):
 		return netip.PrefixFrom(client, a.ipv6Prefix).Masked().String()
 	default:
 		return client.String()

@@ -5,6 +5,9 @@ import ipaddr from "ipaddr.js";
 
 type Address = ipaddr.IPv4 | ipaddr.IPv6;
 
+/** Each address of a NAT64 translator stands for an IPv4 client. */
+const NAT64 = ipaddr.parseCIDR("64:ff9b::/32");
+
 export class AddressResolver {
   readonly #networks: [Address, number][];
   readonly #trustsUnix: boolean;
@@ -29,7 +32,7 @@ export class AddressResolver {
       if (!hop) break;
       client = hop;
     }
-    if (client?.kind() === "ipv6" && this.ipv6Prefix < 128) {
+    if (client?.kind() === "ipv6" && this.ipv6Prefix < 128 && !client.match(NAT64)) {
       return `${ipaddr.IPv6.networkAddressFromCIDR(`${client}/${this.ipv6Prefix}`)}/${this.ipv6Prefix}`;
     }
     return client?.toString() ?? "unknown";

@@ -101,11 +101,16 @@ pub fn client_address<'a>(
 #[must_use]
 pub fn network_of(address: IpAddr, v6_prefix: u8) -> IpNet {
     let address = address.to_canonical();
-    let prefix = match address {
+    IpNet::new(address, client_prefix(address, v6_prefix)).expect("the prefix fits the family").trunc()
+}
+
+/// The prefix length that a client counts by. Each address of a NAT64 translator (RFC 6052 and 8215) stands for an IPv4 client.
+pub(crate) fn client_prefix(address: IpAddr, v6_prefix: u8) -> u8 {
+    match address {
         IpAddr::V4(_) => 32,
+        IpAddr::V6(address) if address.segments().starts_with(&[0x64, 0xff9b]) => 128,
         IpAddr::V6(_) => v6_prefix.min(128),
-    };
-    IpNet::new(address, prefix).expect("the prefix fits the family").trunc()
+    }
 }
 
 /// A network as an attribute's value: a single address without its prefix length, anything else as `address/length`.

@@ -6,6 +6,8 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from typing import Any
 
 Address = IPv4Address | IPv6Address
+# Each address of a NAT64 translator stands for an IPv4 client.
+_NAT64 = IPv6Network("64:ff9b::/32")
 
 
 class AddressResolver:
@@ -33,7 +35,7 @@ class AddressResolver:
             if hop is None:
                 break
             client = hop
-        if isinstance(client, IPv6Address) and self._ipv6_prefix < 128:
+        if isinstance(client, IPv6Address) and self._ipv6_prefix < 128 and client not in _NAT64:
             return str(IPv6Network((client, self._ipv6_prefix), strict=False))
         return str(client or "unknown")
 

@@ -177,7 +177,8 @@ pub(super) fn reset(args: &ResetArgs, format: Format) -> Result<Outcome, Failure
 pub(super) fn suggest_ipv6_network(attributes: &[(String, String)]) {
     let addresses =
         attributes.iter().filter(|(name, _)| name == "ip").filter_map(|(_, value)| value.parse().ok());
-    for network in addresses.map(|address| network_of(address, 64)).filter(|network| network.addr().is_ipv6())
+    for network in
+        addresses.map(|address| network_of(address, 64)).filter(|network| network.prefix_len() == 64)
     {
         output::note(format!("/v1/authorize and middleware count IPv6 clients by network; try ip={network}"));
     }

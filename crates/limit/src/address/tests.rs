@@ -132,3 +132,18 @@ fn bytes_of_any_kind_give_the_peer_or_an_address_they_hold() {
         }
     }
 }
+
+#[test]
+fn clients_behind_nat64_count_apart() {
+    let rules = "{ domain: d, normalize: { ip: ip }, limits: [{ name: r, per: [ip], limit: 1/s }] }";
+    let domain = crate::rules::parse("rules", rules, &crate::KeySecret::new([0; 16])).expect("valid");
+    for (address, counted) in [
+        ("64:ff9b::192.0.2.1", "64:ff9b::c000:201"),
+        ("64:ff9b:1:2::c000:202", "64:ff9b:1:2::c000:202"),
+        ("64:ff9c::c000:201", "64:ff9c::/64"),
+    ] {
+        assert_eq!(network_text(network_of(address.parse().expect("an address"), 64)), counted);
+        let attributes = [crate::check::Attribute { name: "ip", value: address.as_bytes() }];
+        assert_eq!(domain.rules[0].counted_values(&attributes), [Some(counted.into())]);
+    }
+}

@@ -11,7 +11,7 @@ use leasehold_model::Key;
 
 use super::conditions::Exemption;
 use super::limit_fields::is_unlimited;
-use super::normalize::{NormalizedAttributes, V6_PREFIX_DEFAULT, values_named};
+use super::normalize::{NormalizedAttributes, V6_PREFIX_DEFAULT, counted_prefix, values_named};
 use super::overrides::{OverrideTable, Restriction};
 use super::path;
 use super::pattern::Comparison;
@@ -139,7 +139,7 @@ impl Rule {
         let is_narrow = |(attribute, comparison): (&str, Comparison<'_>)| {
             attribute == "ip"
                 && matches!(comparison, Comparison::Pattern(Pattern::Cidr(networks))
-                    if networks.iter().any(|network| network.prefix_len() > V6_PREFIX_DEFAULT))
+                    if networks.iter().any(|&network| network.prefix_len() > counted_prefix(network, V6_PREFIX_DEFAULT)))
         };
         self.options.normalizers.configured_steps("ip").is_none()
             && self.conditions_and_exemptions().any(is_narrow)

@@ -15,7 +15,7 @@ use super::path;
 use super::pattern::{Predicate, value_as_network};
 use super::rule::DeclaredAttributes;
 use super::yaml::Node;
-use crate::address::{network_text, parse_entry};
+use crate::address::{client_prefix, network_text, parse_entry};
 use crate::check::Attribute;
 
 const STEPS: [&str; 7] = ["path", "raw", "lowercase", "trim", "strip_query", "strip_trailing_slash", "ip"];
@@ -314,6 +314,11 @@ impl NormalizeSteps {
 fn widen(value: &[u8], v6_prefix: u8) -> Option<IpNet> {
     match value_as_network(value).or_else(|| parse_entry(value).map(IpNet::from))? {
         v4 @ IpNet::V4(_) => Some(v4),
-        v6 @ IpNet::V6(_) => Some(IpNet::new(v6.addr(), v6.prefix_len().min(v6_prefix)).ok()?.trunc()),
+        v6 @ IpNet::V6(_) => Some(IpNet::new(v6.addr(), counted_prefix(v6, v6_prefix)).ok()?.trunc()),
     }
+}
+
+/// The prefix length of a network, or of the client that it is a part of.
+pub(super) fn counted_prefix(network: IpNet, v6_prefix: u8) -> u8 {
+    network.prefix_len().min(client_prefix(network.addr(), v6_prefix))
 }

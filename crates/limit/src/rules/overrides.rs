@@ -16,7 +16,7 @@ pub(super) use self::table::{ExactOverrides, NetworkChanges, OverrideTable};
 use super::error::{Report, did_you_mean, quoted};
 use super::fields::{Fields, collect_all_or_none, expect_list, expect_text};
 use super::limit_fields::read_unlimited_or_blocked;
-use super::normalize::{Normalizers, V6_PREFIX_DEFAULT};
+use super::normalize::{Normalizers, V6_PREFIX_DEFAULT, counted_prefix};
 use super::pattern::value_as_network;
 use super::rule::ParsedRule;
 use super::warnings::malformed_network;
@@ -165,7 +165,7 @@ impl RuleWithOverrides {
         let counted = normalizers.counted_as(&self.parsed.when.predicates, &self.parsed.per, values);
         let mut lengths = counted
             .iter()
-            .filter_map(|value| Some(value_as_network(value)?.prefix_len().min(V6_PREFIX_DEFAULT)));
+            .filter_map(|value| Some(counted_prefix(value_as_network(value)?, V6_PREFIX_DEFAULT)));
         Some((lengths.next()?, lengths.map(u32::from).sum()))
     }
 

@@ -134,6 +134,7 @@ mod tests {
             ("", "unless: { ip: { cidr: [10.0.0.1/32, '2001:db8::/120'] } }", true),
             ("", "when: { ip: { not: { cidr: '2001:db8::/65' } } }", true),
             ("", "when: { ip: { cidr: [10.0.0.1/32, '2001:db8::/64'] } }", false),
+            ("", "when: { ip: { cidr: '64:ff9b::/96' } }", false),
             ("normalize: { ip: ip }", "when: { ip: { cidr: '2001:db8::5/128' } }", false),
         ] {
             let text = format!("domain: api\n{top}\nlimits: [{{ name: a, limit: 5/s, {condition} }}]");
