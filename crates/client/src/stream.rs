@@ -199,6 +199,12 @@ impl NodeStream {
         self.shared.status.counts()
     }
 
+    /// Why the node's newest rules are not in force here. Empty if they parsed.
+    #[must_use]
+    pub fn rule_errors(&self) -> Vec<leasehold_limit::rules::RuleError> {
+        self.shared.status.rule_errors()
+    }
+
     /// The number of pending requests.
     #[must_use]
     pub fn waiting(&self) -> usize {

@@ -73,7 +73,7 @@ impl Admin for SharedState {
             version: book.as_ref().map_or(RulesVersion(0), |book| book.version),
             source,
             domains: domains.collect(),
-            errors: Vec::new(),
+            errors: self.stream.rule_errors(),
             reloads_accepted: self.metrics.reloads_accepted(),
             reloads_refused: self.stream.counts().rules_refused,
         }

@@ -489,11 +489,12 @@ impl Connection<'_> {
         let (shared, is_ready) = (Arc::clone(self.shared), self.is_ready());
         let (region, share_map, identity) =
             (self.welcome.region.clone(), self.share_map.clone(), self.identity.clone());
-        let previous = shared.rules.borrow().clone();
+        let (previous, arrived) = (shared.rules.borrow().clone(), Instant::now());
         tokio::task::spawn_blocking(move || match KnownRules::read(&set, &region, previous.as_deref()) {
             // The stream moved to another region during parsing, so these rules are stale.
             Ok(_) if shared.status.peer().is_some_and(|peer| peer.region != region) => {}
             Ok(known) => {
+                shared.status.parsed_rules(arrived, &[]);
                 if activate_if_newer(&shared.rules, known.with_shares(share_map).sent_to(identity)) {
                     tracing::info!(version = %set.version, "the node's rules are in force");
                 }
@@ -502,6 +503,7 @@ impl Connection<'_> {
                 }
             }
             Err(errors) => {
+                shared.status.parsed_rules(arrived, &errors);
                 count(&shared.status.meters.rules_refused, 1);
                 let first = errors.first().map(ToString::to_string).unwrap_or_default();
                 tracing::warn!(

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use leasehold_limit::rules::RuleError;
 use leasehold_model::NodeId;
 use leasehold_wire::lease::Welcome;
 use parking_lot::Mutex;
@@ -60,6 +61,8 @@ pub(super) struct ConnectionStatus {
     addresses: u64,
     state: Mutex<State>,
     pub(super) meters: Meters,
+    /// When the newest parsed rule set arrived, and its errors.
+    rule_errors: Mutex<(Instant, Vec<RuleError>)>,
 }
 
 #[derive(Debug)]
@@ -79,7 +82,24 @@ impl ConnectionStatus {
     pub(super) fn new(addresses: usize, now: Instant) -> Self {
         let (addresses, why) = (u64::try_from(addresses).unwrap_or(u64::MAX), "not connected yet".into());
         let state = State::Disconnected { since: now, failures: 0, failures_max: addresses, why };
-        Self { addresses, state: Mutex::new(state), meters: Meters::default() }
+        Self {
+            addresses,
+            state: Mutex::new(state),
+            meters: Meters::default(),
+            rule_errors: Mutex::new((now, Vec::new())),
+        }
+    }
+
+    /// Sets are parsed concurrently, so an earlier one may finish later.
+    pub(super) fn parsed_rules(&self, arrived: Instant, errors: &[RuleError]) {
+        let mut newest = self.rule_errors.lock();
+        if arrived >= newest.0 {
+            *newest = (arrived, errors.to_vec());
+        }
+    }
+
+    pub(super) fn rule_errors(&self) -> Vec<RuleError> {
+        self.rule_errors.lock().1.clone()
     }
 
     pub(super) fn connected(&self, address: &Address, welcome: Welcome) {

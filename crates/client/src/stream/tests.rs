@@ -496,11 +496,12 @@ async fn valid_rules_are_activated_and_invalid_ones_are_not() {
     server.send(set(2, "{domain: d, limits: [{name: a, unknown_field: 5/s}]}")).await;
     // Sets are parsed concurrently, and an older one that finishes late is ignored, so wait for this one.
     eventually(|| stream.counts().rules_refused > 0).await;
+    assert!(stream.rule_errors().iter().any(|error| error.to_string().contains("unknown_field")));
     server.send(set(3, "{domain: e, limits: [{name: a, limit: 5/s}]}")).await;
     with_timeout(rules.wait_for(|known| known.as_ref().is_some_and(|known| known.book.version.0 == 3)))
         .await
         .unwrap();
-    assert_eq!(stream.counts().rules_refused, 1);
+    assert_eq!((stream.counts().rules_refused, stream.rule_errors()), (1, Vec::new()));
 }
 
 #[tokio::test]
