@@ -158,9 +158,8 @@ impl Credentials {
             self.is_server.load(Ordering::Relaxed) || old.is_some_and(|name| name.role == Role::Node);
         // If the old certificate never verified for a purpose, this process does not need it, or its peers trust a different
         // CA. The new one then need not verify either.
-        let before_expiry = self.not_after().map_or(now, |end| end.min(now));
         for (purpose, is_needed) in [(Purpose::Client, true), (Purpose::Server, is_server)] {
-            if is_needed && self.loaded.load().verify_own(purpose, before_expiry).is_ok() {
+            if is_needed && self.loaded.load().ever_verifies(purpose) {
                 next.verify_own(purpose, now)?;
             }
         }
@@ -199,6 +198,12 @@ impl Credentials {
 }
 
 impl Loaded {
+    /// Whether the chain verifies at any time. If so, it does when the first of the certificates on its path expires.
+    fn ever_verifies(&self, purpose: Purpose) -> bool {
+        let mut chain = self.own.iter().flat_map(|own| &own.chain).filter_map(parse_certificate);
+        chain.any(|certificate| self.verify_own(purpose, certificate.not_after).is_ok())
+    }
+
     /// Checks that a peer with the same CAs would accept this certificate for `purpose` at `now`.
     fn verify_own(&self, purpose: Purpose, now: u64) -> Result<(), PemError> {
         let Some((own, intermediates)) = self.own.as_ref().and_then(|own| own.chain.split_first()) else {

@@ -282,6 +282,33 @@ fn a_certificate_for_one_purpose_is_renewed_only_by_a_valid_one() {
     }
 }
 
+/// A sidecar's certificate for 30 days, with an intermediate that expires in one.
+fn issued_by_intermediate(root: &Issued) -> Pem {
+    let root_key = rcgen::KeyPair::from_pem(&root.key).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(&root.certificate, root_key).unwrap();
+    let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = (UNIX_EPOCH + Duration::from_secs(now() + 86_400)).into();
+    let intermediate = params.signed_by(&key, &issuer).unwrap().pem();
+    let (issuer, key) = (rcgen::Issuer::new(params, key), rcgen::KeyPair::generate().unwrap());
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "e1");
+    params.subject_alt_names.push(rcgen::SanType::URI(EDGE.try_into().unwrap()));
+    params.not_after = (UNIX_EPOCH + Duration::from_secs(now() + 30 * 86_400)).into();
+    let certificate = params.signed_by(&key, &issuer).unwrap().pem() + &intermediate;
+    pem(root, Issued { certificate, key: key.serialize_pem() })
+}
+
+#[test]
+fn a_renewal_is_checked_after_the_old_intermediate_has_expired() {
+    let (root, later) = (make_ca(), now() + 2 * 86_400);
+    let edge = Credentials::new(&issued_by_intermediate(&root)).unwrap();
+    let renewed = |ca| pem(&root, issue(ca, &EDGE.parse().unwrap(), &[], days(now(), 5)).unwrap());
+    let other = make_ca();
+    assert!(edge.replace(&renewed(&other), later).is_err());
+    edge.replace(&renewed(&root), later).unwrap();
+}
+
 #[test]
 fn a_sidecar_needs_server_authentication_only_if_it_serves_tls() {
     let ca = make_ca();
