@@ -141,7 +141,7 @@ impl Remote {
             let next = if is_tls && is_unanswered(&error) {
                 format!("start that server, or name another with {flag}")
             } else if is_tls {
-                "check that --ca signed the server's certificate; for mTLS, add --cert and --key".to_owned()
+                "check that --ca signed the server's certificate; for mTLS, add --cert, with any intermediates, and --key".to_owned()
             } else {
                 format!(
                     "start a server with `leasehold dev`, or name the one you mean with {flag}: https://HOST:PORT, with --ca, \

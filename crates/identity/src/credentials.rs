@@ -15,7 +15,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, InconsistentKeys, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, InconsistentKeys, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::failure::{FailureCallback, HandshakeFailure};
@@ -28,6 +28,8 @@ pub(crate) const CAS_MAX: usize = 32;
 
 /// The maximum length of a certificate chain.
 const CHAIN_MAX: usize = 8;
+
+const KEY_TYPES: &str = "RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519";
 
 /// The texts of PEM files.
 #[derive(Clone, PartialEq, Eq)]
@@ -167,6 +169,22 @@ impl Credentials {
         Ok(())
     }
 
+    /// Checks that a server with the same CAs would accept this certificate at `now`, in seconds since the Unix epoch.
+    ///
+    /// # Errors
+    /// [`PemError`]: why it would not.
+    pub fn verify_as_client(&self, now: u64) -> Result<(), PemError> {
+        self.loaded.load().verify_own(Purpose::Client, now)
+    }
+
+    /// As [`Self::verify_as_client`], for a client that connects to this process.
+    ///
+    /// # Errors
+    /// [`PemError`]: why it would not accept the certificate.
+    pub fn verify_as_server(&self, now: u64) -> Result<(), PemError> {
+        self.loaded.load().verify_own(Purpose::Server, now)
+    }
+
     /// The identity in this process's certificate, if it has one.
     #[must_use]
     pub fn name(&self) -> Option<Arc<Name>> {
@@ -233,8 +251,23 @@ impl Loaded {
         };
         result.map_err(|error| PemError {
             part: Part::Certificate,
-            message: format!("others would refuse it ({error}); it must be valid now, of a trusted CA, and allow {side} authentication"),
+            message: format!("others would refuse it: {}", why_refused(&error, side)),
         })
+    }
+}
+
+/// Why a chain does not verify for the `side` of a connection, with the fix.
+fn why_refused(error: &rustls::Error, side: &str) -> String {
+    if let rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) = error {
+        "it leads to no trusted CA; append its intermediates to this file, or trust its CA".to_owned()
+    } else if let rustls::Error::InvalidCertificate(
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+    ) = error
+    {
+        format!("its chain has an unsupported signature; use {KEY_TYPES}, and no SHA-512 with ECDSA")
+    } else {
+        format!("{error}; it must be valid now, of a trusted CA, and allow {side} authentication")
     }
 }
 
@@ -345,7 +378,7 @@ pub(crate) fn chain(text: &str) -> Result<Chain, PemError> {
 
 pub(crate) fn certificates(part: Part, text: &str, max: usize) -> Result<Chain, PemError> {
     let error = |message: String| PemError { part, message };
-    let read: Result<Chain, _> = CertificateDer::pem_slice_iter(text.as_bytes()).take(max + 1).collect();
+    let read: Result<Chain, _> = CertificateDer::pem_slice_iter(without_bom(text)).take(max + 1).collect();
     let read = read.map_err(|_| {
         error("it is not a PEM file; it must hold -----BEGIN CERTIFICATE----- blocks".to_owned())
     })?;
@@ -360,11 +393,16 @@ pub(crate) fn certificates(part: Part, text: &str, max: usize) -> Result<Chain, 
 
 pub(crate) fn key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
     let error = |message: &str| PemError { part: Part::Key, message: message.to_owned() };
-    if text.contains("ENCRYPTED PRIVATE KEY") {
+    if text.contains("ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(error("it is encrypted; keep it decrypted, readable for this process alone (mode 0600)"));
     }
-    PrivateKeyDer::from_pem_slice(text.as_bytes())
+    PrivateKeyDer::from_pem_slice(without_bom(text))
         .map_err(|_| error("it holds no private key; it must hold a -----BEGIN PRIVATE KEY----- block"))
+}
+
+/// A byte order mark, which Windows tools write, would hide the first block.
+fn without_bom(text: &str) -> &[u8] {
+    text.trim_start_matches('\u{feff}').as_bytes()
 }
 
 /// Reads the identity in the leaf certificate.
@@ -375,7 +413,11 @@ fn own_certificate(chain: &Chain, roles: &RoleMap) -> Result<OwnCertificate, Pem
         .and_then(|first| parse_with_roles(first, roles))
         .ok_or_else(|| error("it is not an X.509 certificate".to_owned()))?;
     let CertificateInfo { name, not_after, .. } = info;
-    let name = name.map_err(|no_name| error(no_name.to_string()))?;
+    let has_name = |later| parse_with_roles(later, roles).is_some_and(|info| info.name.is_ok());
+    let name = name.map_err(|no_name| match chain.iter().any(has_name) {
+        true => error("it begins with a CA; put the process's own certificate first".to_owned()),
+        false => error(no_name.to_string()),
+    })?;
     Ok(OwnCertificate { name: Arc::new(name), not_after, chain: chain.clone() })
 }
 
@@ -388,7 +430,7 @@ pub(crate) fn key_error(error: rustls::Error) -> PemError {
     if error == rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) {
         return PemError { part: Part::Key, message: "it is not the key of the certificate".to_owned() };
     }
-    pem_error(Part::Key, &error)
+    PemError { part: Part::Key, message: format!("{error}; the key must be {KEY_TYPES}") }
 }
 
 /// Accepted roles, and their description for error messages.

@@ -236,7 +236,9 @@ fn readable(error: io::Error) -> io::Error {
         }
         Some(rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        )) => io::Error::other("the server was rejected: its certificate is of another CA"),
+        )) => io::Error::other(
+            "the server was rejected: its certificate is of another CA, or lacks an intermediate",
+        ),
         _ => error,
     }
 }

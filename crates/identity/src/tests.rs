@@ -310,6 +310,25 @@ fn a_renewal_is_checked_after_the_old_intermediate_has_expired() {
 }
 
 #[test]
+fn common_mistakes_in_pem_files_are_read_or_named() {
+    let good = issued_by_intermediate(&make_ca());
+    let (leaf, intermediate) = good.certificate.split_at(good.certificate.rfind("-----BEGIN").unwrap());
+    let outcome = |pem: Pem| Credentials::new(&pem).and_then(|loaded| loaded.verify_as_client(now()));
+    let [ca, certificate, key] =
+        [&good.ca, &good.certificate, &good.key].map(|text| format!("\u{feff}{text}"));
+    assert_eq!(outcome(Pem { ca, certificate, key }), Ok(()));
+    let encrypted = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n";
+    for (pem, words) in [
+        (Pem { certificate: leaf.into(), ..good.clone() }, "append its intermediates"),
+        (Pem { certificate: format!("{intermediate}{leaf}"), ..good.clone() }, "own certificate first"),
+        (Pem { key: encrypted.into(), ..good.clone() }, "encrypted"),
+    ] {
+        let error = outcome(pem).unwrap_err();
+        assert!(error.message.contains(words), "{error}");
+    }
+}
+
+#[test]
 fn a_sidecar_needs_server_authentication_only_if_it_serves_tls() {
     let ca = make_ca();
     let client_only = issued_only_for(ClientAuth, &ca, EDGE);

@@ -135,8 +135,8 @@ fn examine(
     {
         files::rule_cache(path, findings);
     }
+    let credentials = certificates::examine(process_config, findings);
     block_on(async {
-        let credentials = certificates::examine(process_config, findings).await;
         let running = ports::examine(process_config, timeout, findings).await;
         peers::examine(process_config, running, credentials.as_ref(), timeout, findings).await;
         Ok(())

@@ -18,8 +18,7 @@ use crate::failure::Failure;
 pub(crate) const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// A connection that closes before the response usually means that the server expects TLS or a client certificate.
-const CLOSED_HINT: &str =
-    "a server with TLS needs https://HOST:PORT and --ca; for mTLS, add --cert and --key";
+const CLOSED_HINT: &str = "a server with TLS needs https://HOST:PORT and --ca; for mTLS, add --cert, with any intermediates, and --key";
 
 impl AdminServer {
     pub(crate) fn with_address(&self, url: &str) -> Self {

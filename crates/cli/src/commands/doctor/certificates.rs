@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use leasehold_identity::{Callee, Credentials, ListenerKind, Name, Role};
+use leasehold_identity::{Credentials, Name, Role};
 use leasehold_node::clock;
 use leasehold_node::security::Security;
 use leasehold_service::config::{AccessConfig, TlsConfig};
@@ -12,9 +12,6 @@ use super::{Findings, files};
 use crate::commands::config::ProcessConfig;
 use crate::commands::events::format_utc;
 
-/// The buffer size of the in-memory handshake.
-const HANDSHAKE_BYTES: usize = 64 << 10;
-
 struct ExpectedIdentity<'a> {
     role: Role,
     /// `None` accepts any cluster.
@@ -22,7 +19,7 @@ struct ExpectedIdentity<'a> {
 }
 
 /// Returns the credentials for connecting to peers, if they load.
-pub(super) async fn examine(config: &ProcessConfig, findings: &mut Findings) -> Option<Credentials> {
+pub(super) fn examine(config: &ProcessConfig, findings: &mut Findings) -> Option<Credentials> {
     let (tls, access) = match config {
         ProcessConfig::Node(node) => (node.tls.as_ref(), &node.access),
         ProcessConfig::Edge(edge) => (edge.tls.as_ref(), &edge.access),
@@ -56,8 +53,13 @@ pub(super) async fn examine(config: &ProcessConfig, findings: &mut Findings) -> 
     if let Some(expiry) = credentials.not_after() {
         check_expiry("the certificate", expiry, now, findings);
     }
-    check_expiry("the CA", credentials.ca_not_after(), now, findings);
-    check_self_handshake(&credentials, &expected, findings).await;
+    check_expiry(
+        "the first to expire of the CAs in tls.ca and tls.certificate",
+        credentials.ca_not_after(),
+        now,
+        findings,
+    );
+    check_chain(&credentials, config, tls, now, findings);
     Some(credentials)
 }
 
@@ -109,7 +111,7 @@ fn check_identity(name: &Name, expected: &ExpectedIdentity<'_>, findings: &mut F
 /// `expiry` and `now` are in Unix seconds.
 pub(super) fn check_expiry(subject: &str, expiry: u64, now: u64, findings: &mut Findings) {
     let day = format_utc(expiry.saturating_mul(1_000), "%Y-%m-%d");
-    let fix = "issue another with leasehold certs: it is reloaded without a restart";
+    let fix = "replace it, for example with leasehold certs: it is reloaded without a restart";
     match expiry.checked_sub(now) {
         None => findings.fail("certs", format!("{subject} expired on {day}"), fix),
         Some(left) if left < EXPIRY_WARNING_SECONDS => {
@@ -120,26 +122,28 @@ pub(super) fn check_expiry(subject: &str, expiry: u64, now: u64, findings: &mut 
     }
 }
 
-/// Performs a handshake with the same credentials at both ends, which shows whether peers would accept the chain.
-async fn check_self_handshake(
+/// Verifies the chain for the purposes that the process uses it for.
+fn check_chain(
     credentials: &Credentials,
-    expected: &ExpectedIdentity<'_>,
+    config: &ProcessConfig,
+    tls: &TlsConfig,
+    now: u64,
     findings: &mut Findings,
 ) {
-    let (callee, listener) = match expected.role {
-        Role::Node => (Callee::Peer, ListenerKind::Peers),
-        Role::Edge | Role::Admin | Role::Observer => (Callee::Server, ListenerKind::Clients),
+    let (is_client, is_server) = match config {
+        ProcessConfig::Node(node) => (node.cluster.is_some(), true),
+        ProcessConfig::Edge(edge) => {
+            (true, !edge.admin.plaintext || (edge.clients.listen.is_some() && !edge.clients.plaintext))
+        }
     };
-    let (client, server) = tokio::io::duplex(HANDSHAKE_BYTES);
-    let (connected, accepted) =
-        tokio::join!(credentials.connect(callee, client), credentials.accept(listener, server));
-    let failed =
-        connected.err().map(|error| error.to_string()).or(accepted.err().map(|error| error.to_string()));
-    match failed {
-        None => findings.ok("certs", "a test handshake succeeded: the chain leads to the CA"),
-        Some(why) => {
-            let fix = "have ca.pem and the certificate from one CA; openssl verify -CAfile CA CERTIFICATE";
-            findings.fail("certs", format!("peers would reject it: {why}"), fix);
+    let as_client = is_client.then(|| credentials.verify_as_client(now));
+    let as_server = is_server.then(|| credentials.verify_as_server(now));
+    match as_client.into_iter().chain(as_server).find_map(Result::err) {
+        None => findings.ok("certs", "the chain leads to the CA"),
+        Some(error) => {
+            let (ca, certificate) = (tls.ca.display(), tls.certificate.display());
+            let fix = format!("openssl verify -CAfile {ca} -untrusted {certificate} {certificate}");
+            findings.fail("certs", format!("{certificate}: {error}"), fix);
         }
     }
 }

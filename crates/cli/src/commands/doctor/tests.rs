@@ -195,37 +195,40 @@ fn with_tls(
 }
 
 /// The certificate findings, as lines of `severity message`.
-async fn certificates(yaml: &str) -> Vec<String> {
+fn certificates(yaml: &str) -> Vec<String> {
     let read = parse_config("given.yaml", yaml, None).expect("a valid configuration");
     let mut findings = Findings::default();
-    certificates::examine(&read, &mut findings).await;
+    certificates::examine(&read, &mut findings);
     findings.0.iter().map(|finding| format!("{:?} {}", finding.severity, finding.message)).collect()
 }
 
-#[tokio::test]
-async fn certificates_are_checked_for_identity_expiry_and_chain() {
+#[test]
+fn certificates_are_checked_for_identity_expiry_and_chain() {
     let folder = tempfile::tempdir().unwrap();
     let now = leasehold_node::clock::wall().epoch_seconds();
     let validity = |days| Validity { now, days };
     let (ca, other) = (issue::ca("prod", validity(100)).unwrap(), issue::ca("prod", validity(100)).unwrap());
-    let good = certificates(&with_tls(&folder, &ca, &ca, Role::Node, validity(90))).await;
+    let good = certificates(&with_tls(&folder, &ca, &ca, Role::Node, validity(90)));
     assert!(good.iter().all(|line| line.starts_with("Ok")) && good.len() == 4, "{good:?}");
 
-    let soon = certificates(&with_tls(&folder, &ca, &ca, Role::Node, validity(5))).await;
+    let soon = certificates(&with_tls(&folder, &ca, &ca, Role::Node, validity(5)));
     assert!(soon.iter().any(|line| line.starts_with("Warn the certificate expires on")), "{soon:?}");
-    let role = certificates(&with_tls(&folder, &ca, &ca, Role::Observer, validity(90))).await;
+    let role = certificates(&with_tls(&folder, &ca, &ca, Role::Observer, validity(90)));
     assert!(role.iter().any(|line| line.starts_with("Fail the certificate is for observer n1")), "{role:?}");
-    let chain = certificates(&with_tls(&folder, &other, &ca, Role::Node, validity(90))).await;
-    assert!(chain.iter().any(|line| line.starts_with("Fail peers would reject it")), "{chain:?}");
+    let chain = certificates(&with_tls(&folder, &other, &ca, Role::Node, validity(90)));
+    assert!(
+        chain.iter().any(|line| line.starts_with("Fail") && line.contains("n1.pem: others would")),
+        "{chain:?}"
+    );
     let past = Validity { now: now - 30 * 86_400, days: 10 };
-    let ended = certificates(&with_tls(&folder, &ca, &ca, Role::Node, past)).await;
+    let ended = certificates(&with_tls(&folder, &ca, &ca, Role::Node, past));
     assert!(ended.iter().any(|line| line.starts_with("Fail the certificate expired on")), "{ended:?}");
 
     let yaml = with_tls(&folder, &ca, &ca, Role::Node, validity(90));
     std::fs::write(folder.path().join("n1.key"), "nonsense").unwrap();
-    let broken = certificates(&yaml).await;
+    let broken = certificates(&yaml);
     assert!(broken.len() == 1 && broken[0].starts_with("Fail tls.key"), "{broken:?}");
-    assert_eq!(certificates("").await, ["Ok none: nothing is encrypted, and everything listens on loopback"]);
-    let open = certificates("clients: { listen: 0.0.0.0:7600, plaintext: true }\n").await;
+    assert_eq!(certificates(""), ["Ok none: nothing is encrypted, and everything listens on loopback"]);
+    let open = certificates("clients: { listen: 0.0.0.0:7600, plaintext: true }\n");
     assert!(open[0].starts_with("Warn none"), "{open:?}");
 }
