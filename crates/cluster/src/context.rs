@@ -53,6 +53,8 @@ pub(crate) struct Context {
     pub(crate) warnings: Arc<Warnings>,
     /// Faults that this node has detected, such as stalling or syncing much longer than its peers.
     pub(crate) alarms: Arc<Alarms>,
+    /// Those of the peer connections, whose expiry is reported.
+    pub(crate) credentials: Option<leasehold_identity::Credentials>,
 }
 
 impl fmt::Debug for Context {

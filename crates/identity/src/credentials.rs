@@ -29,6 +29,9 @@ pub(crate) const CAS_MAX: usize = 32;
 /// The maximum length of a certificate chain.
 const CHAIN_MAX: usize = 8;
 
+/// From this long before a certificate expires, the log and the tools warn of it. That leaves time for a manual renewal.
+pub const EXPIRY_WARNING_SECONDS: u64 = 14 * 86_400;
+
 const KEY_TYPES: &str = "RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519";
 
 /// The texts of PEM files.
@@ -201,6 +204,19 @@ impl Credentials {
     #[must_use]
     pub fn ca_not_after(&self) -> u64 {
         self.loaded.load().ca_not_after
+    }
+
+    /// Names what has expired at `now`, or does so within [`EXPIRY_WARNING_SECONDS`].
+    #[must_use]
+    pub fn expiry_warning(&self, now: u64) -> Option<String> {
+        let own = (self.not_after().unwrap_or(u64::MAX), "its certificate");
+        let (expiry, which) = own.min((self.ca_not_after(), "a CA in its tls.ca or tls.certificate"));
+        match expiry.checked_sub(now) {
+            None => Some(format!("{which} has expired")),
+            Some(left) => {
+                (left <= EXPIRY_WARNING_SECONDS).then(|| format!("{which} expires in {} days", left / 86_400))
+            }
+        }
     }
 
     pub(crate) fn acceptor(&self, listener: ListenerKind) -> Option<(TlsAcceptor, Arc<Name>)> {

@@ -18,7 +18,7 @@ mod verify;
 
 pub use connector::Connector;
 // `Part` names one of the PEM files: the CA, the certificate or the key.
-pub use credentials::{Credentials, Part, Pem, PemError};
+pub use credentials::{Credentials, EXPIRY_WARNING_SECONDS, Part, Pem, PemError};
 pub use failure::{FailureCause, HandshakeFailure};
 // `Callee` is the kind of server that a client expects.
 pub use handshake::{

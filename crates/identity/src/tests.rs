@@ -359,6 +359,19 @@ fn a_certificate_says_when_it_ends() {
 }
 
 #[test]
+fn the_first_certificate_to_expire_is_warned_of() {
+    let long = ca("prod", days(now(), 100)).unwrap();
+    let own =
+        Credentials::new(&pem(&long, issue(&long, &EDGE.parse().unwrap(), &[], days(now(), 20)).unwrap()));
+    let own = own.unwrap();
+    let after = |days: u64| own.expiry_warning(now() + days * 86_400 + 3_600);
+    assert_eq!(after(5), None);
+    assert_eq!(after(10).as_deref(), Some("its certificate expires in 9 days"));
+    let edge = Credentials::new(&issued_by_intermediate(&long)).unwrap();
+    assert!(edge.expiry_warning(now() + 2 * 86_400).unwrap().ends_with("tls.certificate has expired"));
+}
+
+#[test]
 fn an_intermediate_counts_for_the_expiry_of_the_cas() {
     let root = make_ca();
     for (intermediate_days, expected_days) in [(3, 3), (20, 10)] {

@@ -12,6 +12,7 @@ use leasehold_model::NodeId;
 use leasehold_task::spawn_blocking;
 use leasehold_wire::peer::{ReplicaStatus, Role, StateHash, StatusReply, StatusRequest};
 
+use crate::clock::{Clock as _, SystemClock};
 use crate::context::Context;
 use crate::inspect::group_view::GroupView;
 use crate::machine::ShardMachine;
@@ -82,8 +83,11 @@ async fn local_reply(context: &Context, request: &StatusRequest) -> StatusReply 
         replicas.push(ReplicaStatus { hash, keys: keys(runner, group), ..status });
     }
     // Alarms, the faults that this node has recently detected, are reported as warnings too.
-    let warnings =
+    let mut warnings: Vec<_> =
         context.warnings.active().iter().map(ToString::to_string).chain(context.alarms.texts()).collect();
+    let now = SystemClock.wall().epoch_seconds();
+    let expiry = context.credentials.as_ref().and_then(|credentials| credentials.expiry_warning(now));
+    warnings.extend(expiry.map(|text| format!("certs: {text}; renew it")));
     StatusReply { replicas, warnings }
 }
 

@@ -144,6 +144,7 @@ fn context(
         stopping: false.into(),
         warnings: Arc::clone(&inner.warnings),
         alarms: Arc::clone(&inner.alarms),
+        credentials: inner.config.credentials.clone(),
     })
 }
 

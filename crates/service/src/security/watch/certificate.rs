@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
+pub use leasehold_identity::EXPIRY_WARNING_SECONDS;
 use leasehold_identity::Pem;
 use tokio_util::sync::CancellationToken;
 
 use super::{Debounced, UnixClock, poll_files};
 use crate::metrics::{Certificate, CertificateMeters};
 
-/// From this long before a certificate expires, the log and the tools warn of it. That leaves time for a manual renewal.
-pub const EXPIRY_WARNING_SECONDS: u64 = 14 * DAY_SECONDS;
 const DAY_SECONDS: u64 = 86_400;
 
 /// A certificate in use, and the files that it is reloaded from. Errors name the file.

@@ -20,7 +20,7 @@ const CLOCK_SKEW_US_MAX: u64 = 500_000;
 
 /// A member's warning that begins with one of these words and a colon is an *alarm*: a fault that the node
 /// has detected. The word becomes the name of the check.
-const ALARMS: [(&str, Severity); 8] = [
+const ALARMS: [(&str, Severity); 9] = [
     ("corrupt", Severity::Failure),
     ("rebuild", Severity::Failure),
     ("stuck", Severity::Failure),
@@ -32,6 +32,7 @@ const ALARMS: [(&str, Severity); 8] = [
     ("relayed", Severity::Failure),
     ("lagging", Severity::Warning),
     ("slow", Severity::Warning),
+    ("certs", Severity::Warning),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -284,10 +285,23 @@ fn refused_rules(report: &ServerReport) -> Option<Problem> {
 /// A certificate of the queried process, or of its CA, that expires soon.
 #[expect(clippy::cast_precision_loss, reason = "a Unix time in seconds is exact")]
 fn certificates(report: &ServerReport) -> Option<Problem> {
-    let soon = (report.overview.now_unix_ms / 1_000 + EXPIRY_WARNING_SECONDS) as f64;
-    let mut expiries = report.metrics.of("leasehold_certificate_expiry_timestamp_seconds");
-    let which = &expiries.find(|expiry| expiry.value <= soon)?.labels;
-    let message = format!("{which} expires within {} days", EXPIRY_WARNING_SECONDS / 86_400);
+    let expiries = report.metrics.of("leasehold_certificate_expiry_timestamp_seconds");
+    let first = expiries.min_by(|one, other| one.value.total_cmp(&other.value))?;
+    let left = first.value - (report.overview.now_unix_ms / 1_000) as f64;
+    if left > EXPIRY_WARNING_SECONDS as f64 {
+        return None;
+    }
+    let which = match first.labels.split('"').nth(1) {
+        Some("own") => "its certificate",
+        Some("ca") => "a CA in its tls.ca or tls.certificate",
+        Some("listener") => "its listener's certificate",
+        Some(_) | None => "a CA of its listener",
+    };
+    let message = if left < 0.0 {
+        format!("{which} has expired")
+    } else {
+        format!("{which} expires in {} days", (left / 86_400.0).floor())
+    };
     Some(Problem::new(Severity::Warning, "certs", message, "renew it; it is reloaded without a restart"))
 }
 
@@ -300,7 +314,9 @@ fn leaving(cluster: &pb::ClusterResponse, names: &NodeNames) -> Option<Problem> 
 /// The warnings that the nodes report about themselves.
 fn warnings(cluster: &pb::ClusterResponse, names: &NodeNames) -> Vec<Problem> {
     let problems = cluster.members.iter().flat_map(|member| {
-        member.warnings.iter().map(|warning| {
+        // The queried node's metrics show all its certificates.
+        let is_repeated = |warning: &&String| member.id == cluster.node && warning.starts_with("certs: ");
+        member.warnings.iter().filter(move |warning| !is_repeated(warning)).map(|warning| {
             let alarm = ALARMS.iter().find_map(|&(check, severity)| {
                 Some((severity, check, warning.strip_prefix(check)?.strip_prefix(": ")?))
             });

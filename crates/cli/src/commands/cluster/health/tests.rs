@@ -139,6 +139,18 @@ fn a_certificate_that_expires_soon_is_a_warning() {
 }
 
 #[test]
+fn another_nodes_certificate_is_a_warning_too() {
+    check(
+        |cluster| {
+            let warning = "certs: its certificate has expired";
+            cluster.members[..2].iter_mut().for_each(|member| member.warnings.push(warning.to_owned()));
+            cluster.node = cluster.members[0].id;
+        },
+        &["Warning certs: node-2: its certificate has expired"],
+    );
+}
+
+#[test]
 fn dead_and_drained_nodes_are_not_problems() {
     check(
         |cluster| {
