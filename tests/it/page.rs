@@ -166,6 +166,8 @@ async fn the_request_form_shows_matching_rules_without_charging() {
     }
     try_request(&mut browser, "user=ann", "It would be refused (over limit)").await;
     try_request(&mut browser, "user=bob", "It would be allowed.").await;
+    browser.evaluate("document.getElementById('try-domain').value = 'typo'").await;
+    try_request(&mut browser, "user=bob", "this domain has no rules").await;
     assert_fits(&mut browser, NARROW).await;
     assert_no_console_errors(&browser);
 }

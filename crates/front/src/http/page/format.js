@@ -35,8 +35,8 @@ export function span(ms) {
   return `${Math.floor(hours / 24)} d ${hours % 24} h`;
 }
 
-/** A short remaining time. */
-export const left = (ms) => (ms < 10000 ? `${tenths.format(ms / 1000)} s` : `${whole.format(ms / 1000)} s`);
+/** A remaining time, with tenths if it is short. */
+export const left = (ms) => (ms < 10000 ? `${tenths.format(ms / 1000)} s` : span(ms));
 
 const clock = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const day = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });

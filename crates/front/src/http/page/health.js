@@ -58,7 +58,8 @@ function leaderless({ role }, cluster) {
 
 function rules({ rules_version, nodes }) {
   const behind = nodes.filter((node) => node.rules_version !== null && node.rules_version !== rules_version);
-  const more = behind.length > 0 ? behind.map((node) => `${node.name}: ${node.rules_version}`).join(", ") : "the same everywhere";
+  const same = nodes.every((node) => node.answers) ? "the same everywhere" : "at the nodes that answer";
+  const more = behind.length > 0 ? behind.map((node) => `${node.name}: ${node.rules_version}`).join(", ") : same;
   return { term: "Rules version", text: String(rules_version), kind: behind.length > 0 ? "warn" : "", more: nodes.length > 0 ? more : "in force" };
 }
 
@@ -82,9 +83,10 @@ function failover({ role, last_leader_change: change, now_unix_ms }) {
 function decisions(traffic) {
   if (!traffic) return null;
   const latest = (steps) => steps.at(-1) ?? 0;
-  const sum = (pick) => traffic.rules.reduce((all, rule) => all + latest(pick(rule)), 0);
+  const enforced = traffic.rules.filter((rule) => !rule.shadow);
+  const sum = (pick) => enforced.reduce((all, rule) => all + latest(pick(rule)), 0);
   const seconds = traffic.step_ms / 1000;
   const denied = sum((rule) => rule.denied_steps) / seconds;
   const all = sum((rule) => rule.allowed_steps) / seconds + denied;
-  return { term: "Rule decisions", text: `${rate(all)}/s`, kind: "", more: `${rate(denied)}/s denied` };
+  return { term: "Rule decisions", text: `${rate(all)}/s`, kind: "", more: `${rate(denied)}/s denied${enforced.length < traffic.rules.length ? "; without shadow rules" : ""}` };
 }

@@ -51,9 +51,10 @@ function attributes(text) {
 
 const said = (text, kind) => element("p", { class: `verdict ${kind}` }, text);
 
-function verdict({ verdict, matched, retry_after_ms, retryable, degraded, wait_ms }) {
+function verdict({ verdict, matched, retry_after_ms, retryable, degraded, wait_ms, unknown_domain }) {
   const by = degraded ? " Counters were unavailable, so the failure mode decided." : "";
-  if (matched.length === 0) return said(`It would pass: no rule matches.${by}`, "");
+  if (unknown_domain) return said("It would pass: this domain has no rules. Check its spelling.", "warn");
+  if (matched.length === 0) return said(`It would pass: no rule limits it.${by}`, "");
   if (verdict === "allowed") return said(`It would be allowed${wait_ms ? `, after waiting ${left(wait_ms)}` : ""}.${by}`, "good");
   const when = retryable === false ? "; no wait helps" : retry_after_ms ? `; retry in ${left(retry_after_ms)}` : "";
   return said(`It would be refused (${verdict.replace("_", " ")})${when}.${by}`, "bad");
@@ -69,7 +70,7 @@ function table(matched) {
       { text: rule.shadow ? `${rule.rule} (shadow)` : rule.rule, kind: "name" },
       { text: `${rule.limit}, ${rule.algorithm.replaceAll("_", " ")}` },
       { text: rule.remaining === undefined ? "–" : count(rule.remaining) },
-      { text: outcome(rule), kind: rule.allowed ? "" : "warn" },
+      { text: outcome(rule), kind: rule.allowed ? "limit" : "limit warn" },
     ],
   })), "");
   return element("div", { class: "scroll" }, made);

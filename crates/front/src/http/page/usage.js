@@ -3,16 +3,17 @@
 import { byId, element, keyed, rows, setText, terms } from "./dom.js";
 import { about, count, left, shortKey, span } from "./format.js";
 
-export function showKeys({ keys }) {
+export function showKeys({ keys, traffic }) {
   if (!keys) return;
   const note = document.querySelector("#keys > .note");
   note.dataset.usual = `of the last ${span(keys.window_ms)}, by hashes; sampled 1 in ${keys.sampled_one_in}`;
   // A key that was sampled only a few times may have had a single request for each.
   const hot = keys.keys.filter((key) => key.error < key.requests);
+  const isShadow = (key) => traffic?.rules.some((rule) => rule.shadow && rule.domain === key.domain && rule.rule === key.rule);
   const items = hot.map((key) => ({
     key: `${key.domain}\n${key.rule}\n${key.key}`,
     cells: [
-      { text: `${key.domain} / ${key.rule}`, kind: "name" },
+      { text: `${key.domain} / ${key.rule}${isShadow(key) ? " (shadow)" : ""}`, kind: "name" },
       { text: shortKey(key.key), kind: "key", title: key.key },
       { text: about(key.requests), title: `${count(key.requests - key.error)} to ${count(key.requests + key.error)}, with 95 % confidence` },
       { text: key.refused === 0 ? "0" : about(key.refused) },
