@@ -7,12 +7,14 @@
 //! is this region's record of a strict counter's claims and unacknowledged events.
 
 use std::slice;
+use std::sync::Arc;
 
 use leasehold_limit::{Algorithm, Limit, Operation, Outstanding, State, TokenRequest};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::dated_credit::Usage;
 use super::event::{Change, Charge, Event};
+use super::lowest_usage::rounded_refill;
 use super::{Exchange, Frame, Replication, peer_reply_id};
 use crate::evaluate::TouchedCounter;
 use crate::refusal_id;
@@ -118,6 +120,8 @@ impl Shard {
         self.record_in_guard(from, event);
         match &event.change {
             &Change::Charge { charge } => {
+                let kept = self.burst_unknown_to_sender(event, charge, at);
+                let spec = kept.as_ref().unwrap_or(spec);
                 let item = RefundItem { key, cost: charge.units, charged_at: event.at };
                 let excess = self.store_reversibly(item, spec, at, |shard| {
                     shard.change_counter(key, spec, at, |limit, state, out| {
@@ -200,6 +204,21 @@ impl Shard {
         }
         self.replies.expire(at, self.bounds.retry_window, 2);
         self.sweep_after_charge(at);
+    }
+
+    /// The stored limit of a bucket that a caller's higher burst has just let exceed the burst of `event`, whose sender had not
+    /// seen that usage. Its charge then counts as the earlier one, and clips nothing.
+    fn burst_unknown_to_sender(&self, event: &Event, charge: Charge, at: Stamp) -> Option<Arc<LimitSpec>> {
+        let (counter, sent) = (self.table.get(event.key)?, &event.spec.limit);
+        let (stored, state) = (&self.limits.get(counter.limit).spec, counter.state.get());
+        let State::Bucket(bucket) = state else { return None };
+        let is_concurrent = stored.version == event.spec.version
+            && sent.cap() < stored.limit.cap()
+            && event.at.since(bucket.at) < DELAYED
+            && sent.cap() < stored.limit.charged(state, at, 0)
+            && matches!(sent.fresh(), State::Bucket(_))
+            && rounded_refill(sent, charge.refilled_after).saturating_sub(charge.units) < sent.cap();
+        is_concurrent.then(|| Arc::new(stored.clone()))
     }
 
     /// Changes a counter under its effective limit, and stores it.

@@ -140,3 +140,32 @@ fn a_strict_limit_holds_in_any_partition_after_its_period_has_grown() {
         assert_eq!(overshoot_under_a_longer_period(seed), None, "seed {seed}");
     }
 }
+
+#[test]
+fn a_concurrent_charge_under_a_callers_former_burst_clips_no_usage() {
+    let bucket = |n| limit(Algorithm::TokenBucket { burst: n }, n, YEAR);
+    for (operation, first) in
+        [Operation::Check, Operation::Report].into_iter().flat_map(|one| [(one, 0), (one, 1)])
+    {
+        let mut peers = Peers::new(3, bucket(10), Consistency::Eventual);
+        peers.perform(0, operation, 1);
+        peers.set_limit(bucket(100));
+        peers.check(1, 30);
+        peers.rounds(10, |from, _| from == first);
+        peers.heal();
+        assert_eq!([0, 1, 2].map(|region| peers.check(region, 0)), [69; 3], "{operation:?}, {first} first");
+    }
+}
+
+#[test]
+fn a_callers_lower_burst_clips_the_usage_that_its_region_has_seen() {
+    let bucket = |n| limit(Algorithm::TokenBucket { burst: n }, n, YEAR);
+    let mut peers = Peers::new(3, bucket(100), Consistency::Eventual);
+    peers.check(1, 30);
+    peers.rounds(10, |_, _| true);
+    peers.set_limit(bucket(10));
+    peers.perform(0, Operation::Report, 1);
+    peers.heal();
+    peers.set_limit(bucket(100));
+    assert_eq!([0, 1, 2].map(|region| peers.check(region, 0)), [89; 3]);
+}
