@@ -211,7 +211,7 @@ fn encode_replication(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) ->
         ("leasehold_replication_sent_bytes", "Their payload", counts.bytes),
         (
             "leasehold_replication_overshoot_tokens",
-            "Tokens that other regions admitted and that no longer fitted when they arrived; each region counts the same excess",
+            "Tokens that other regions admitted and that no longer fitted when they arrived, including retries that are undone later",
             counts.overshoot,
         ),
     ] {
