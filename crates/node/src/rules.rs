@@ -72,6 +72,8 @@ type DomainFileNames = Vec<(Arc<str>, String)>;
 #[derive(Debug, Default)]
 struct ReloadHistory {
     mistakes: Vec<RuleError>,
+    /// Those of subfolders that are left out until a restart.
+    skipped: Vec<RuleError>,
     accepted: u64,
     refused: u64,
 }
@@ -126,7 +128,7 @@ impl RulesInForce {
             version: active.as_ref().map_or(RulesVersion(0), |active| active.book.version),
             source: self.source.clone(),
             domains: domains.collect(),
-            errors: reload_history.mistakes.clone(),
+            errors: [&reload_history.mistakes[..], &reload_history.skipped].concat(),
             reloads_accepted: reload_history.accepted,
             reloads_refused: reload_history.refused,
         }

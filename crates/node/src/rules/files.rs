@@ -144,6 +144,8 @@ impl FileRules {
         })?;
         if let Some(error) = skipped {
             rules.refuse(error);
+            let mut history = rules.in_force.reload_history.lock();
+            history.skipped = std::mem::take(&mut history.mistakes);
         }
         Ok(rules)
     }

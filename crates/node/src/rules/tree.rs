@@ -29,7 +29,8 @@ impl Source {
         let Ok(loaded) = load(Self::Folder(folder.clone())) else { return Err(error) };
         tracing::error!(
             folder = %folder.display(),
-            "rules in subfolders are not enforced; fix what `leasehold rules lint --recursive` reports, then restart"
+            "only this folder's own *.yaml and *.yml files are enforced; fix what `leasehold rules lint --recursive` reports, \
+             then restart, or in a cluster run `leasehold rules apply`"
         );
         Ok((loaded, Some(error)))
     }
@@ -84,6 +85,7 @@ mod tests {
     use super::*;
     use crate::metrics::Metrics;
     use crate::rules::FileRules;
+    use crate::rules::files::Reload;
 
     #[test]
     fn invalid_subfolders_are_reported_and_do_not_stop_the_start() {
@@ -107,7 +109,8 @@ mod tests {
             let source = Source::RecursiveFolder(folder.path().into());
             let rules = FileRules::load(source, KeySecret::new([0; 16]), Arc::new(Metrics::new()), None);
             let status = rules.ok().map(|rules| {
-                rules.reload();
+                std::fs::write(folder.path().join("a.yaml"), [top, b"\n# changed"].concat()).unwrap();
+                assert!(matches!(rules.reload(), Reload::Accepted(_)));
                 rules.in_force().status()
             });
             let seen = status.map(|status| (status.domains.len(), !status.errors.is_empty()));
