@@ -83,10 +83,11 @@ impl Drop for Slot {
     }
 }
 
-/// The key of the per-source limit: an IPv4 address, including an IPv4-mapped one, or an IPv6 /64.
+/// The key of the per-source limit: an IPv4 address, including a mapped or NAT64 one, or an IPv6 /64.
 fn source(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
+        IpAddr::V6(address) if address.segments().starts_with(&[0x64, 0xff9b]) => address.into(),
         IpAddr::V6(address) => {
             let host_bits = u128::BITS - V6_NETWORK_BITS;
             IpAddr::V6((address.to_bits() >> host_bits << host_bits).into())
@@ -127,6 +128,9 @@ mod tests {
         assert_eq!(slots.take(peer("2001:db8::ffff:1")).unwrap_err(), Full::Source);
         assert_eq!(slots.take(peer("::ffff:192.0.2.1")).unwrap_err(), Full::Source);
         assert!(slots.take(peer("2001:db8:0:1::1")).is_ok());
+        let behind_nat64 =
+            ["64:ff9b::192.0.2.2", "64:ff9b::192.0.2.3"].map(|address| slots.take(peer(address)));
+        assert!(behind_nat64.iter().all(Result::is_ok));
     }
 
     #[test]
