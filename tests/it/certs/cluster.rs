@@ -21,6 +21,21 @@ async fn a_cluster_forms_over_mtls_and_a_sidecar_serves_only_its_domains() {
     let answer = LimiterClient::new(channel).check(check("shop")).await.expect("it is decided");
     assert_eq!(answer.get_ref().verdict(), v1::Verdict::Allowed);
 
+    // The certificates last for a day, which every node reports to the others.
+    let channel =
+        certs.channel(cluster.admin(0), ClientCert::Valid(ADMIN)).await.expect("an admin can connect");
+    let (mut admin, deadline) = (AdminClient::new(channel), Deadline::after(READY_WITHIN));
+    let warns =
+        |member: &&v1::Member| member.warnings.iter().any(|text| text.starts_with("certs: its certificate"));
+    loop {
+        let reply = admin.cluster(v1::ClusterRequest::default()).await;
+        if reply.as_ref().is_ok_and(|reply| reply.get_ref().members.iter().filter(warns).count() == 3) {
+            break;
+        }
+        assert!(!deadline.passed(), "{reply:?}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+
     let mut edge = TestEdge::launch_over_tls(&[cluster.clients(0)], &certs.section(EDGE));
     edge.wait_until_ready();
     let request = |domain: &str| json!({ "domain": domain, "attributes": { "user": "bob" } });

@@ -95,7 +95,7 @@ fn entry(json: Json<'_>, at: &Path<'_>) -> Result<Entry, CheckError> {
 fn limit_override(json: Json<'_>, at: &Path<'_>) -> Result<RateLimitOverride, CheckError> {
     let [requests, requests_alias, unit, multiplier, multiplier_alias] = json
         .fields(at, ["requestsPerUnit", "requests_per_unit", "unit", "unitMultiplier", "unit_multiplier"])?;
-    let unit = text(unit, &at.field("unit"))?;
+    let unit = unit.map_or(Ok(String::new()), |unit| number_text(unit, &at.field("unit")))?;
     let unit = override_unit_number(&unit).or_else(|| unit.parse().ok());
     Ok(RateLimitOverride {
         requests_per_unit: number(requests.or(requests_alias), &at.field("requestsPerUnit"))?.unwrap_or(0),
@@ -114,10 +114,14 @@ fn text(json: Option<Json<'_>>, at: &Path<'_>) -> Result<String, CheckError> {
 fn number<T: std::str::FromStr>(json: Option<Json<'_>>, at: &Path<'_>) -> Result<Option<T>, CheckError> {
     let wanted = || format!("an unsigned integer of {} bits", 8 * size_of::<T>());
     let Some(json) = json else { return Ok(None) };
-    // Protobuf's JSON takes `2.0` and `1e3` for integers.
-    let text = if let Json::Fraction(number) = json { number.to_string().into() } else { json.scalar(at)? };
+    let text = number_text(json, at)?;
     let found = if text.contains('.') { "not a whole number" } else { "out of range" };
     text.parse().map(Some).map_err(|_| at.wrong_value_error(&wanted(), found))
+}
+
+/// Protobuf's JSON takes `2.0` and `1e3` for integers.
+fn number_text(json: Json<'_>, at: &Path<'_>) -> Result<String, CheckError> {
+    Ok(if let Json::Fraction(number) = json { number.to_string() } else { json.scalar(at)?.into_owned() })
 }
 
 fn list<T>(

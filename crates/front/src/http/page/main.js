@@ -53,7 +53,7 @@ function note(name) {
   if (problem) text = value ? `as of ${time(at)}: ${problem}` : problem;
   else if (!live && at) text = `as of ${time(at)}`;
   else if (silent.length > 0) text = `without ${names(silent)}, which did not answer`;
-  else if (value?.shards_unanswered > 0) text = `without ${value.shards_unanswered} shards, which did not answer`;
+  else if (value?.shards_unanswered > 0) text = `shards that did not answer: ${value.shards_unanswered}`;
   setText(line, text || (line.dataset.usual ?? ""));
   line.classList.toggle("stale", text !== "" && Boolean(value));
   // Data that never arrived must not look like an empty result.
