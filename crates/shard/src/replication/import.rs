@@ -116,12 +116,11 @@ impl Shard {
     }
 
     pub(super) fn apply_event(&mut self, from: usize, event: &Event, at: Stamp) {
-        let (key, spec) = (event.key, &event.spec);
+        let kept = self.higher_burst_to_keep(event, at);
+        let (key, spec) = (event.key, kept.as_ref().unwrap_or(&event.spec));
         self.record_in_guard(from, event);
         match &event.change {
             &Change::Charge { charge } => {
-                let kept = self.burst_unknown_to_sender(event, charge, at);
-                let spec = kept.as_ref().unwrap_or(spec);
                 let item = RefundItem { key, cost: charge.units, charged_at: event.at };
                 let excess = self.store_reversibly(item, spec, at, |shard| {
                     shard.change_counter(key, spec, at, |limit, state, out| {
@@ -206,19 +205,25 @@ impl Shard {
         self.sweep_after_charge(at);
     }
 
-    /// The stored limit of a bucket that a caller's higher burst has just let exceed the burst of `event`, whose sender had not
-    /// seen that usage. Its charge then counts as the earlier one, and clips nothing.
-    fn burst_unknown_to_sender(&self, event: &Event, charge: Charge, at: Stamp) -> Option<Arc<LimitSpec>> {
+    /// The stored limit of a bucket, if a caller has given it a higher burst than that of `event`, whose sender did not mean to
+    /// lower it. The event then counts as the earlier one, and clips nothing.
+    fn higher_burst_to_keep(&self, event: &Event, at: Stamp) -> Option<Arc<LimitSpec>> {
         let (counter, sent) = (self.table.get(event.key)?, &event.spec.limit);
         let (stored, state) = (&self.limits.get(counter.limit).spec, counter.state.get());
         let State::Bucket(bucket) = state else { return None };
-        let is_concurrent = stored.version == event.spec.version
-            && sent.cap() < stored.limit.cap()
-            && event.at.since(bucket.at) < DELAYED
-            && sent.cap() < stored.limit.charged(state, at, 0)
-            && matches!(sent.fresh(), State::Bucket(_))
-            && rounded_refill(sent, charge.refilled_after).saturating_sub(charge.units) < sent.cap();
-        is_concurrent.then(|| Arc::new(stored.clone()))
+        if stored.version != event.spec.version || sent.cap() >= stored.limit.cap() {
+            return None;
+        }
+        // A sender that had seen this usage would have clipped it, and have refilled little since.
+        let is_concurrent = |charge: Charge| {
+            let seen = rounded_refill(sent, charge.refilled_after).saturating_sub(charge.units);
+            event.at.since(bucket.at) < DELAYED
+                && sent.cap() < stored.limit.charged(state, at, 0)
+                && seen.saturating_add(rounded_refill(sent, DELAYED)) < sent.cap()
+        };
+        let is_kept = matches!(event.change, Change::Rollback { .. })
+            || matches!(event.change, Change::Charge { charge } if is_concurrent(charge));
+        (is_kept && matches!(sent.fresh(), State::Bucket(_))).then(|| Arc::new(stored.clone()))
     }
 
     /// Changes a counter under its effective limit, and stores it.

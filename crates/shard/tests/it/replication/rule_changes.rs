@@ -169,3 +169,28 @@ fn a_callers_lower_burst_clips_the_usage_that_its_region_has_seen() {
     peers.set_limit(bucket(100));
     assert_eq!([0, 1, 2].map(|region| peers.check(region, 0)), [89; 3]);
 }
+
+#[test]
+fn a_concurrent_rollback_under_a_callers_former_burst_clips_no_usage() {
+    let bucket = |n| limit(Algorithm::TokenBucket { burst: n }, n, YEAR);
+    let mut peers = Peers::new(3, bucket(10), Consistency::Eventual);
+    let rollback = peers.check_in_vain(0, 1).expect("it is charged");
+    peers.commit(0, rollback);
+    peers.set_limit(bucket(100));
+    peers.check(1, 30);
+    peers.heal();
+    assert_eq!([0, 1, 2].map(|region| peers.check(region, 0)), [70; 3]);
+}
+
+#[test]
+fn peers_follow_a_callers_lower_burst_that_has_refilled_since_it_clipped() {
+    let bucket = |n| limit(Algorithm::TokenBucket { burst: n }, n, 10);
+    let mut peers = Peers::new(3, bucket(100), Consistency::Eventual);
+    peers.check(1, 50);
+    peers.rounds(30, |_, _| true);
+    peers.set_limit(bucket(10));
+    peers.check(0, 1);
+    peers.rounds(80, |_, _| true);
+    let left = [0, 1, 2].map(|region| peers.check(region, 0));
+    assert!(left.iter().all(|&one| one.abs_diff(left[0]) <= 1 && one < 7), "{left:?}");
+}
