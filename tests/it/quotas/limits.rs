@@ -66,8 +66,15 @@ async fn a_concurrency_rule_is_not_shown_as_a_rate() {
     let descriptors = vec![RateLimitDescriptor { entries, ..RateLimitDescriptor::default() }];
     let request = RateLimitRequest { domain: "api".into(), descriptors, hits_addend: 0 };
     let mut envoy = RateLimitServiceClient::connect(format!("http://{}", node.clients)).await.unwrap();
-    let response = envoy.should_rate_limit(request).await.unwrap().into_inner();
-    let limit = response.statuses[0].current_limit.as_ref().unwrap();
+    let mut shown = async || {
+        let mut response = envoy.should_rate_limit(request.clone()).await.unwrap().into_inner();
+        response.statuses.remove(0).current_limit.unwrap()
+    };
+    assert_eq!(shown().await.name, "tokens", "a check takes no slot");
+    for _ in 0..3 {
+        assert_eq!(node.http().post("/v1/reserve", &super::request("a", 1)).await.status, 200);
+    }
+    let limit = shown().await;
     assert_eq!((limit.requests_per_unit, limit.unit(), limit.unit_multiplier), (3, Unit::Unknown, None));
 }
 
